@@ -12,6 +12,7 @@ config/node.toml.
 import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from attrs.validators import and_, ge, le, min_len
 from meshswarm.agent.devices import offers_of
 from meshswarm.ids import ClusterId, NodeId, node_id_of
 from meshswarm.model.access import AccessRole
+from meshswarm.model.addresses import DEFAULT_POOL, check_pool
 from meshswarm.model.node import NodeRole
 from meshswarm.model.powers import POWERS
 from meshswarm.model.service import RuntimeKind
@@ -59,6 +61,21 @@ def _are_devices(_: object, attribute: "Attribute[Any]", value: Any) -> None:
         offers_of(value)
     except ValueError as error:
         raise ValueError(f"'{attribute.name}': {error}") from error
+
+
+def _is_pool(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    try:
+        check_pool(value)
+    except ValueError as error:
+        form = f"an IPv4 range such as {DEFAULT_POOL}"
+        raise ValueError(f"'{attribute.name}' must be {form}: {error}") from error
+
+
+def _is_ipv4_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    try:
+        IPv4Address(value or 0)
+    except ValueError as error:
+        raise ValueError(f"'{attribute.name}' must be an IPv4 address: {value!r}") from error
 
 
 def _are_powers(_: object, attribute: "Attribute[Any]", value: Any) -> None:
@@ -171,6 +188,18 @@ class AgentSection:
 
 
 @frozen(kw_only=True)
+class NetworkSection:
+    """[network]: how this node's tasks reach those on other hosts."""
+
+    overlay: bool = True
+    pool: str = field(default=DEFAULT_POOL, validator=_is_pool)
+    address: str = field(default="", validator=_is_ipv4_or_empty)
+    """Empty means the address from which this host reaches the managers."""
+    wireguard: bool = True
+    drain_ms: int = field(default=10_000, validator=and_(ge(0), le(600_000)))
+
+
+@frozen(kw_only=True)
 class StoreSection:
     """[store]: the disk of the replicated log."""
 
@@ -220,6 +249,7 @@ class Settings:
     liveness: LivenessSection
     scheduling: SchedulingSection
     agent: AgentSection
+    network: NetworkSection = NetworkSection()
     store: StoreSection
     log: LogSection
     peers: tuple[PeerRow, ...]

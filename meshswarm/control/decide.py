@@ -10,6 +10,7 @@ from meshswarm.control.jobs import fire_jobs
 from meshswarm.control.liveness import Liveness, LivenessPolicy
 from meshswarm.control.lost_tasks import give_up_tasks, revisit_replaced
 from meshswarm.control.misplaced_tasks import move_misfits
+from meshswarm.control.networks import keep_networks
 from meshswarm.control.node_states import judge
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
@@ -104,6 +105,7 @@ def _decided(
     fire_jobs(whatif)
     if changed is not None:
         changed |= whatif.changed
+    keep_networks(whatif, changed)
     visited = services_to_visit(whatif.view, changed)
     _each(_settle, whatif, visited)
     visited = _settle_by_rank(whatif, visited)

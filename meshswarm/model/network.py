@@ -1,11 +1,21 @@
-"""Define a task's networks, and the ports that it publishes on its node."""
+"""Define networks, published ports, and how a node is connected with the others."""
 
 from collections.abc import Mapping
 from enum import Enum
+from ipaddress import IPv4Address
 from typing import Any
 
 from attrs import Factory, field, frozen
-from attrs.validators import and_, ge, le
+from attrs.validators import and_, ge, le, matches_re
+
+from meshswarm.ids import ServiceId, Version
+from meshswarm.model import addresses
+
+ENCRYPTED = "encrypted"
+"""The driver option with which a network demands encryption between hosts, as in Swarm."""
+
+MTU = "com.docker.network.driver.mtu"
+"""The driver option with the size of a network's packets."""
 
 
 class Protocol(Enum):
@@ -18,7 +28,7 @@ class Protocol(Enum):
 
 @frozen(kw_only=True)
 class Port:
-    """A port that is published on the task's own node ("host mode")."""
+    """A port that is published on every node, or on the task's own node."""
 
     target: int = field(validator=and_(ge(1), le(65535)))
     """The port inside the container."""
@@ -27,14 +37,38 @@ class Port:
     protocol: Protocol = Protocol.TCP
     host_ip: str = ""
     """The address of the node on which to listen; empty for all addresses."""
+    is_ingress: bool = False
+    """Whether every node answers on the port (`mode: ingress`), not only the task's own."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.is_ingress and not self.can_be_ingress:
+            raise ValueError("only a fixed TCP or UDP port on all addresses can be on every node")
+
+    @property
+    def can_be_ingress(self) -> bool:
+        """Return whether every node could answer on this port."""
+        is_open = self.host_ip in ("", "0.0.0.0")
+        return is_open and self.published > 0 and self.protocol is not Protocol.SCTP
+
+    @property
+    def inside(self) -> str:
+        """Return the task's own port as `TARGET/PROTOCOL`."""
+        return f"{self.target}/{self.protocol.value}"
+
+
+class EndpointMode(Enum):
+    """What a service's name stands for: one virtual address, or the addresses of its tasks."""
+
+    VIP = "vip"
+    DNSRR = "dnsrr"
 
 
 @frozen(kw_only=True)
 class NetworkUse:
-    """A container's membership in a network of its node, where containers find each other by name.
+    """A container's membership in a network, where containers find each other by name.
 
-    Each node has its own network of that name. It is made with the first task there and removed
-    with the last. An external network is made by the operator or for a service of another stack.
+    On each node, the network is made with the first task and removed with the last. It spans hosts
+    if it has a `Network` row. An external network is made by the operator or by another stack.
     """
 
     name: str
@@ -54,6 +88,23 @@ class NetworkUse:
     endpoint: Mapping[str, Any] = Factory(dict)
     """The container's own addresses and options in the network, by their names in Compose."""
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Return whether traffic between hosts must be encrypted."""
+        return self.driver_options.get(ENCRYPTED, "false").lower() != "false"
+
+    @property
+    def why_local(self) -> str:
+        """Return the Compose attribute that keeps the network within each host; empty if none."""
+        obstacles = {
+            "driver": self.driver != "bridge",
+            "ipam": self.ipam.get("config") or self.ipam.get("driver", "default") != "default",
+            "enable_ipv6": self.ipv6,
+            "driver_opts": self.driver_options.keys() - {ENCRYPTED, MTU},
+            "ipv4_address": "ipv4_address" in self.endpoint,
+        }
+        return next((name for name, holds in obstacles.items() if holds), "")
+
 
 class NetworkMode(Enum):
     """The kind of network of a container without named networks."""
@@ -62,3 +113,64 @@ class NetworkMode(Enum):
     NONE = "none"
     BRIDGE = "bridge"
     """The engine's default network, where containers have no names."""
+
+
+@frozen(kw_only=True)
+class Network:
+    """A network that spans hosts. It exists while a service or a task is in it."""
+
+    name: str
+    pool: str
+    number: int
+    """The position of the network's subnet in `pool`."""
+    mtu: int
+    internal: bool = False
+    encrypted: bool = False
+    services: Mapping[ServiceId, str] = Factory(dict)
+    """The virtual address of each service in the network; empty for a service without one."""
+    version: Version = Version(0)
+
+    def __attrs_post_init__(self) -> None:
+        addresses.check_pool(self.pool)
+        if self.number not in addresses.network_numbers(self.pool):
+            raise ValueError(f"the pool {self.pool} has no subnet {self.number}")
+
+    @property
+    def subnet(self) -> str:
+        """Return the network's range of addresses."""
+        return addresses.subnet_of(self.pool, self.number)
+
+
+@frozen(kw_only=True)
+class Wire:
+    """How other nodes send traffic to a node's tasks, as its agent reports it."""
+
+    address: str = ""
+    """The host's IPv4 address; empty if it has none, or runs an earlier release."""
+    pool: str = ""
+    """The node's setting `network.pool`."""
+    mtu: int = field(default=0, validator=and_(ge(0), le(65_535)))
+    """The size of the largest packet of a task that fits into a packet between hosts."""
+    public_key: str = field(default="", validator=matches_re(r"([A-Za-z0-9+/]{43}=)?"))
+    """The node's WireGuard key; empty if its traffic is plain text."""
+    obstacle: str = ""
+    """Why the node cannot join networks across hosts, and what helps; empty if it can."""
+    problems: tuple[str, ...] = ()
+    """Sentences about what does not work at present, each with what helps."""
+
+    def __attrs_post_init__(self) -> None:
+        # Other nodes write these values into the rules of their kernels.
+        if self.address:
+            IPv4Address(self.address)
+        if self.pool:
+            addresses.check_pool(self.pool)
+
+    @property
+    def is_usable(self) -> bool:
+        """Return whether the node can join networks across hosts."""
+        return bool(self.address and self.pool and not self.obstacle)
+
+    @property
+    def is_loopback(self) -> bool:
+        """Return whether the cluster is on one host, as with `meshswarm dev`."""
+        return self.address.startswith("127.")

@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.network import Wire
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
 
@@ -71,6 +72,7 @@ class NodeDescription:
     forbidden: tuple[str, ...] = ()
     """Powers over the host that no container gets on this node, from its settings
     (`model.powers`)."""
+    wire: Wire = Wire()
 
 
 @frozen(kw_only=True)
@@ -117,4 +119,11 @@ class Node:
     restart_ms: int = 0
     """How long the node may be silent because it announced a restart when it stopped. 0 once it has
     registered again, or if it announced none."""
+    number: int = 0
+    """The number from which the node's addresses follow (`model.addresses`); 0 if it has none."""
     version: Version = Version(0)
+
+    @property
+    def is_wired(self) -> bool:
+        """Return whether the node takes part in networks across hosts."""
+        return self.number > 0 and self.description.wire.is_usable

@@ -10,7 +10,7 @@ from attrs.validators import and_, ge, gt, le, optional
 from meshswarm.ids import ServiceId, Version
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.file import FileUse, Reload
-from meshswarm.model.network import NetworkMode, NetworkUse, Port
+from meshswarm.model.network import EndpointMode, NetworkMode, NetworkUse, Port
 from meshswarm.model.placement import Placement
 from meshswarm.model.probe import Probes
 from meshswarm.model.resources import DeviceRequest, Resources
@@ -190,10 +190,19 @@ class TaskSpec:
     the image is never pulled, since the Compose file only builds it."""
     unset_variables: tuple[str, ...] = ()
     """Variables of the image that the container does not get. `environment` wins."""
+    port_variables: Mapping[str, int] = Factory(dict)
+    """Variables that tell a plain process a free port to listen on, each with the `target` port
+    that the free one stands for."""
 
     def __attrs_post_init__(self) -> None:
         if len({self.network_service, self.pid_service, self.ipc_service} - {None}) > 1:
             raise ValueError("a task can share the namespaces of one other service only")
+
+    def host_port(self, port: Port) -> int:
+        """Return the port of its node that the task takes for itself alone; 0 if none is fixed."""
+        if self.runtime is RuntimeKind.PROCESS and port.is_ingress:
+            return 0 if port.target in self.port_variables.values() else port.target
+        return 0 if port.is_ingress else port.published
 
     @property
     def anchor_service(self) -> str | None:
@@ -249,6 +258,7 @@ class ServiceSpec:
     one stops first."""
     on_lost_node: LostNode = LostNode.WAIT
     """The rule for a slot whose volumes are on a node that is down."""
+    endpoint_mode: EndpointMode = EndpointMode.VIP
     task: TaskSpec
 
     def __attrs_post_init__(self) -> None:

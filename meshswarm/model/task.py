@@ -6,9 +6,10 @@ States only move forward: a task is replaced, never restarted. Controllers write
 explain why a task waits, and to mark the tasks of a dead node as LOST.
 """
 
+from collections.abc import Mapping
 from enum import Enum, IntEnum
 
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.resources import DeviceGrant
@@ -177,6 +178,8 @@ class Task:
     """The devices of its node that the task has, from the moment it is placed there."""
     network_task: TaskId | None = None
     """The anchor: the task on the same node whose network, processes or memory it shares."""
+    addresses: Mapping[str, str] = field(default=Factory(dict), hash=False)
+    """The task's address in each network that spans hosts, from the moment it is placed."""
     desired: DesiredState = DesiredState.RUNNING
     ending: Reason = Reason.NONE
     """Why controllers stop the task, if its service does not make that clear."""
@@ -205,6 +208,11 @@ class Task:
     def is_live(self) -> bool:
         """Return whether the task is meant to run and has not ended."""
         return self.desired <= DesiredState.RUNNING and self.status.state < TaskState.COMPLETE
+
+    @property
+    def held_addresses(self) -> Mapping[str, str]:
+        """Return the addresses that no other task may get. A lost task may still use its own."""
+        return {} if TaskState.COMPLETE <= self.status.state < TaskState.LOST else self.addresses
 
     @property
     def is_healthy(self) -> bool:

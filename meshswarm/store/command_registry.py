@@ -16,6 +16,7 @@ from meshswarm.store import (
     job_commands,
     lock_commands,
     member_commands,
+    network_commands,
     node_commands,
     volume_commands,
 )
@@ -26,6 +27,7 @@ from meshswarm.store.handlers import (
     jobs,
     locks,
     members,
+    networks,
     nodes,
     placements,
     restored,
@@ -175,5 +177,13 @@ REGISTRY: Mapping[type, Row] = {
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
     ),
+    network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
+    network_commands.PutNetwork: Row(
+        networks.put_network,
+        lambda c, _: (
+            f"network {c.network.name} has {say.count(len(c.network.services), 'service')}"
+        ),
+    ),
+    network_commands.ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
 }

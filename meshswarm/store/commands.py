@@ -49,6 +49,7 @@ from meshswarm.store.member_commands import (
     SetMemberAddress,
     SetMemberRole,
 )
+from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 
@@ -426,6 +427,9 @@ Simple = (
     | BeginAnew
     | LockCluster
     | UnlockCluster
+    | NumberNode
+    | PutNetwork
+    | ForgetNetwork
 )
 codec.register_union(Simple)
 

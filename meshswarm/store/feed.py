@@ -18,6 +18,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
+from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -52,6 +53,7 @@ class Delta:
     members: tuple[Member, ...] = ()
     join_tokens: tuple[JoinToken, ...] = ()
     cluster_locks: tuple[ClusterLock, ...] = ()
+    networks: tuple[Network, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 
@@ -145,6 +147,8 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
         transaction.put_row(Table.JOIN_TOKENS, token.id, token)
     for lock in delta.cluster_locks:
         transaction.put_row(Table.CLUSTER_LOCKS, lock.key_id, lock)
+    for network in delta.networks:
+        transaction.put_row(Table.NETWORKS, network.name, network)
     return transaction.view
 
 
@@ -220,10 +224,8 @@ def _delete(  # noqa: C901, PLR0912 -- a table
             transaction.drop_run(ServiceId(key))
         case Table.JOBS:
             transaction.drop_job(JobId(key))
-        case Table.HELD_VOLUMES | Table.MEMBERS | Table.JOIN_TOKENS | Table.CLUSTER_LOCKS:
-            transaction.drop_row(table, key)
         case Table.REVISIONS:
             owner, _, number = key.partition("/")
             transaction.drop_revision(ServiceId(owner), int(number))
-        case Table.NODES:
-            transaction.drop_node(NodeId(key))
+        case _:
+            transaction.drop_row(table, key)

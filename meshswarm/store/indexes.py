@@ -6,6 +6,7 @@ from typing import TypeVar
 from immutables import Map
 
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.store.view import Id, IdSet
 
@@ -84,4 +85,35 @@ def with_task(
         index = without_one(index, before.service_id, before.id)
     if after is not None and after.leaves and after.is_live:
         index = with_one(index, after.service_id, after.id)
+    return index
+
+
+def with_addresses(
+    index: Map[str, Map[str, TaskId]], before: Task | None, after: Task | None
+) -> Map[str, Map[str, TaskId]]:
+    """Return the index of held addresses after a task was written or deleted."""
+    if before is not None and before.addresses:
+        for network, address in before.held_addresses.items():
+            held = index.get(network, Map())
+            if held.get(address) == before.id:  # a watcher may have seen the next holder already
+                held = held.delete(address)
+                index = index.set(network, held) if held else index.delete(network)
+    if after is not None and after.addresses:
+        for network, address in after.held_addresses.items():
+            index = index.set(network, index.get(network, Map()).set(address, after.id))
+    return index
+
+
+def with_dependent(
+    index: Map[str, IdSet[ServiceId]], before: Service | None, after: Service | None
+) -> Map[str, IdSet[ServiceId]]:
+    """Return the index of dependents after a service was written or deleted."""
+    old = {one.service for one in before.spec.depends_on} if before else set()
+    new = {one.service for one in after.spec.depends_on} if after else set()
+    if before is not None:
+        for name in sorted(old - new):
+            index = without_one(index, name, before.id)
+    if after is not None:
+        for name in sorted(new - old):
+            index = with_one(index, name, after.id)
     return index

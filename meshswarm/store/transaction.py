@@ -11,20 +11,26 @@ from immutables import Map
 
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.making import maker
-from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.file import KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.job import Job, Run
-from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
-from meshswarm.model.volume import HeldVolumes
-from meshswarm.store.indexes import counted, with_all, with_one, with_task, without_all, without_one
+from meshswarm.store.indexes import (
+    counted,
+    with_addresses,
+    with_all,
+    with_dependent,
+    with_one,
+    with_task,
+    without_all,
+    without_one,
+)
 from meshswarm.store.outcome import ClientSession
-from meshswarm.store.view import IdSet, Key, Table, View, revision_key
+from meshswarm.store.view import Key, PlainRow, Table, View, revision_key
 
 _names = [attribute.name for attribute in attrs.fields(View)]
 assert _names[:3] == ["index", "term", "clock_ms"], "where a view stands comes first"
@@ -116,7 +122,7 @@ class Transaction:
             by_stack = with_one(by_stack, service.spec.stack, service.id)
         before = self.view.services.get(service.id)
         self._set(
-            dependents=self._depending(before, service),
+            dependents=with_dependent(self.view.dependents, before, service),
             services=self.view.services.set(service.id, service),
             service_ids=self.view.service_ids.set(service.spec.name, service.id),
             services_by_stack=by_stack,
@@ -130,7 +136,7 @@ class Transaction:
         if service.spec.stack is not None:
             by_stack = without_one(by_stack, service.spec.stack, service.id)
         self._set(
-            dependents=self._depending(service, None),
+            dependents=with_dependent(self.view.dependents, service, None),
             services=self.view.services.delete(service.id),
             service_ids=self.view.service_ids.delete(service.spec.name),
             services_by_stack=by_stack,
@@ -140,21 +146,6 @@ class Transaction:
             self.drop_rollout(service.id)
             self.drop_run(service.id)
             self.prune_revisions(service.id, keep=0)
-
-    def _depending(
-        self, before: Service | None, after: Service | None
-    ) -> Map[str, IdSet[ServiceId]]:
-        """Return the index of dependents after a service's row has changed or been deleted."""
-        index = self.view.dependents
-        old = {one.service for one in before.spec.depends_on} if before else set()
-        new = {one.service for one in after.spec.depends_on} if after else set()
-        if before is not None:
-            for name in sorted(old - new):
-                index = without_one(index, name, before.id)
-        if after is not None:
-            for name in sorted(new - old):
-                index = with_one(index, name, after.id)
-        return index
 
     def put_revision(self, revision: Revision) -> None:
         """Write a revision."""
@@ -340,9 +331,7 @@ class Transaction:
         )
         self._touched.append((Table.JOBS, job_id))
 
-    def put_row(
-        self, table: Table, key: str, row: HeldVolumes | Member | JoinToken | ClusterLock
-    ) -> None:
+    def put_row(self, table: Table, key: str, row: PlainRow) -> None:
         """Write a row of a table without indexes."""
         row = evolve(row, version=self._version(row.version))
         self._set_one(table.value, getattr(self.view, table.value).set(key, row))
@@ -396,13 +385,14 @@ class Transaction:
             tasks_by_node=by_node,
             unplaced=unplaced,
             leaving=with_task(view.leaving, before, task),
+            addresses=with_addresses(view.addresses, before, task),
         )
         self._touched.append((Table.TASKS, task.id))
 
     def put_tasks(self, tasks: Sequence[Task]) -> None:
         """Write many tasks with different ids, as `put_task` does."""
         view = self.view
-        rows, leaving = view.tasks.mutate(), view.leaving
+        rows, leaving, addresses = view.tasks.mutate(), view.leaving, view.addresses
         waiting: dict[ServiceId, list[TaskId]] = {}
         settled: dict[ServiceId, list[TaskId]] = {}
         by_service: dict[ServiceId, list[TaskId]] = {}
@@ -425,6 +415,7 @@ class Transaction:
             elif before is not None and before.node_id is None and before.is_live:
                 settled.setdefault(task.service_id, []).append(task.id)
             leaving = with_task(leaving, before, task)
+            addresses = with_addresses(addresses, before, task)
             rows[task.id] = written
             self._touched.append((Table.TASKS, task.id))
         self._set(
@@ -433,6 +424,7 @@ class Transaction:
             tasks_by_node=with_all(view.tasks_by_node, by_node),
             tasks_by_revision=counted(view.tasks_by_revision, by_revision),
             unplaced=without_all(with_all(view.unplaced, waiting), settled),
+            addresses=addresses,
             leaving=leaving,
         )
 
@@ -451,6 +443,7 @@ class Transaction:
             tasks_by_node=by_node,
             unplaced=unplaced,
             leaving=with_task(view.leaving, task, None),
+            addresses=with_addresses(view.addresses, task, None),
         )
         self._count_revision(task, None)
         self._touched.append((Table.TASKS, task.id))
@@ -459,7 +452,7 @@ class Transaction:
         """Delete the rows of many tasks with different ids, as `drop_task` does."""
         view = self.view
         rows, counts = view.tasks.mutate(), Counter[tuple[ServiceId, int]]()
-        leaving = view.leaving
+        leaving, addresses = view.leaving, view.addresses
         by_service: dict[ServiceId, list[TaskId]] = {}
         by_node: dict[NodeId, list[TaskId]] = {}
         waiting: dict[ServiceId, list[TaskId]] = {}
@@ -468,6 +461,7 @@ class Transaction:
             by_service.setdefault(task.service_id, []).append(task.id)
             counts[task.service_id, task.revision] -= 1
             leaving = with_task(leaving, task, None)
+            addresses = with_addresses(addresses, task, None)
             if task.node_id is not None:
                 by_node.setdefault(task.node_id, []).append(task.id)
             elif task.is_live:
@@ -479,6 +473,7 @@ class Transaction:
             tasks_by_node=without_all(view.tasks_by_node, by_node),
             tasks_by_revision=counted(view.tasks_by_revision, counts),
             unplaced=without_all(view.unplaced, waiting),
+            addresses=addresses,
             leaving=leaving,
         )
 

@@ -25,7 +25,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.member import JoinToken, Member, MemberRole
-from meshswarm.model.network import NetworkMode, NetworkUse
+from meshswarm.model.network import EndpointMode, Network, NetworkMode, NetworkUse, Port, Wire
 from meshswarm.model.node import Node, NodeDescription, NodeEvent
 from meshswarm.model.service import HealthCheck, Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task, TaskStatus
@@ -53,6 +53,7 @@ from meshswarm.store.member_commands import (
     SetMemberAddress,
     SetMemberRole,
 )
+from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.view import Table, View
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
@@ -83,8 +84,10 @@ NEWS = News(
             AnnounceRestart,
             BeginAnew,
             ClusterLock,
+            EndpointMode,
             FileForm,
             FinishRemoval,
+            ForgetNetwork,
             ForgetNode,
             ForgetVolumes,
             HeldVolumes,
@@ -96,10 +99,13 @@ NEWS = News(
             LostNode,
             Member,
             MemberRole,
+            Network,
             NewMember,
             NodeEvent,
+            NumberNode,
             PutClientKey,
             PutJoinToken,
+            PutNetwork,
             RecordNodeEvent,
             RemoveMember,
             RetryService,
@@ -107,6 +113,7 @@ NEWS = News(
             SetMemberAddress,
             SetMemberRole,
             UnlockCluster,
+            Wire,
         }
     ),
     attributes={
@@ -115,11 +122,12 @@ NEWS = News(
         HealthCheck: frozenset({"inherited"}),
         Mount: frozenset({"recursive", "subpath"}),
         NetworkUse: frozenset({"driver", "endpoint", "ipam", "ipv6"}),
-        Node: frozenset({"events", "restart_ms"}),
-        NodeDescription: frozenset({"forbidden"}),
+        Node: frozenset({"events", "number", "restart_ms"}),
+        NodeDescription: frozenset({"forbidden", "wire"}),
+        Port: frozenset({"is_ingress"}),
         Service: frozenset({"retried_at_ms"}),
-        ServiceSpec: frozenset({"on_lost_node"}),
-        Task: frozenset({"network_task"}),
+        ServiceSpec: frozenset({"endpoint_mode", "on_lost_node"}),
+        Task: frozenset({"addresses", "network_task"}),
         TaskSpec: frozenset(
             {
                 "exposed",
@@ -127,6 +135,7 @@ NEWS = News(
                 "network_service",
                 "options",
                 "pid_service",
+                "port_variables",
                 "pull_policy",
                 "unset_variables",
             }
@@ -138,7 +147,9 @@ NEWS = News(
 """The additions since release 0.1."""
 
 
-NEW_TABLES = frozenset({Table.HELD_VOLUMES, Table.MEMBERS, Table.JOIN_TOKENS, Table.CLUSTER_LOCKS})
+NEW_TABLES = frozenset(
+    {Table.HELD_VOLUMES, Table.MEMBERS, Table.JOIN_TOKENS, Table.CLUSTER_LOCKS, Table.NETWORKS}
+)
 """Tables that managers of release 0.1 do not have."""
 
 

@@ -20,6 +20,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
+from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -50,6 +51,7 @@ class Table(Enum):
     MEMBERS = "members"
     JOIN_TOKENS = "join_tokens"
     CLUSTER_LOCKS = "cluster_locks"
+    NETWORKS = "networks"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -104,6 +106,7 @@ class View:
     join_tokens: Map[str, JoinToken] = Map()
     cluster_locks: Map[str, ClusterLock] = Map()
     """Empty, or one lock."""
+    networks: Map[str, Network] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -123,6 +126,8 @@ class View:
     """The live tasks that are marked for replacement on other nodes, by service."""
     pins: Map[str, Map[Version, IdSet[str]]] = Map()
     """The keys of the revisions that use a content, by `KIND/NAME` and version."""
+    addresses: Map[str, Map[str, TaskId]] = Map()
+    """The task that holds each address, by the name of the network."""
 
     def node_named(self, name: str) -> Node | None:
         """Return the node with that name."""
@@ -273,8 +278,12 @@ Row = (
     | Member
     | JoinToken
     | ClusterLock
+    | Network
 )
 """The rows that the tables hold."""
+
+PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network
+"""The rows of tables without indexes."""
 
 
 class ViewBuilder:
@@ -298,6 +307,8 @@ class ViewBuilder:
         self._members = Map[NodeId, Member]().mutate()
         self._join_tokens = Map[str, JoinToken]().mutate()
         self._cluster_locks = Map[str, ClusterLock]().mutate()
+        self._networks = Map[str, Network]().mutate()
+        self._addresses: dict[str, dict[str, TaskId]] = {}
         self._job_ids = Map[str, JobId]().mutate()
         self._by_job: dict[JobId, dict[ServiceId, None]] = {}
         self._node_ids = Map[str, NodeId]().mutate()
@@ -358,6 +369,8 @@ class ViewBuilder:
                 self._join_tokens[row.id] = row
             case ClusterLock():
                 self._cluster_locks[row.key_id] = row
+            case Network():
+                self._networks[row.name] = row
             case _:
                 assert_never(row)
 
@@ -370,6 +383,8 @@ class ViewBuilder:
             self._by_node.setdefault(task.node_id, {})[task.id] = None
         elif task.is_live:
             self._unplaced.setdefault(task.service_id, {})[task.id] = None
+        for network, address in task.held_addresses.items():
+            self._addresses.setdefault(network, {})[address] = task.id
         if task.leaves and task.is_live:
             self._leaving.setdefault(task.service_id, {})[task.id] = None
 
@@ -400,6 +415,8 @@ class ViewBuilder:
             members=self._members.finish(),
             join_tokens=self._join_tokens.finish(),
             cluster_locks=self._cluster_locks.finish(),
+            networks=self._networks.finish(),
+            addresses=_mapped(self._addresses),
             job_ids=self._job_ids.finish(),
             runs_by_job=_mapped(self._by_job),
             node_ids=self._node_ids.finish(),

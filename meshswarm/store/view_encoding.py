@@ -15,6 +15,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
+from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -47,6 +48,7 @@ _KINDS: dict[Table, type[Row]] = {
     Table.MEMBERS: Member,
     Table.JOIN_TOKENS: JoinToken,
     Table.CLUSTER_LOCKS: ClusterLock,
+    Table.NETWORKS: Network,
 }
 
 _CONFIGS = _ROWS.index(Config)
@@ -200,6 +202,7 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
         Member: view.members,
         JoinToken: view.join_tokens,
         ClusterLock: view.cluster_locks,
+        Network: view.networks,
     }
 
 

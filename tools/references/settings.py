@@ -13,6 +13,7 @@ EXPLAINED = {
     "liveness": "When a silent node counts as down. Use the same values on all managers.",
     "scheduling": "Where tasks run.",
     "agent": "How the node runs tasks.",
+    "network": "How tasks reach those on other hosts.",
     "store": "The disk of the replicated log.",
     "log": "What the node writes about itself.",
     "peers": "One table for each node of the cluster. The list is the same on every node.",

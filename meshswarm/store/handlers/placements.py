@@ -19,6 +19,7 @@ from meshswarm.store.commands import (
     SetDesired,
     SetNodeState,
 )
+from meshswarm.store.handlers.networks import Addressing
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -57,14 +58,16 @@ def set_node_state(transaction: Transaction, command: SetNodeState) -> Effects:
 
 def create_task(transaction: Transaction, command: CreateTask) -> Effects:
     """Create a task, with or without a node."""
-    transaction.put_task(_created(transaction.view, command))
+    view = transaction.view
+    transaction.put_task(Addressing(view).addressed(_created(view, command)))
     return ()
 
 
 def assign_task(transaction: Transaction, command: AssignTask) -> Effects:
     """Bind a pending task to its node."""
     view = transaction.view
-    transaction.put_task(_assigned(view, command, _fencing(view), _just_assigned(view)))
+    task = _assigned(view, command, _fencing(view), _just_assigned(view))
+    transaction.put_task(Addressing(view).addressed(task))
     return ()
 
 
@@ -110,7 +113,7 @@ def place_tasks(
         else:
             errors.append(None)
     assert len({row.id for row in rows}) == len(rows), "a task is placed twice"
-    transaction.put_tasks(rows)
+    transaction.put_tasks(list(map(Addressing(view).addressed, rows)))
     transaction.keep()
     return errors
 

@@ -1,0 +1,126 @@
+"""Decide which tasks get traffic. Endpoints are derived from the state, and never stored."""
+
+from collections.abc import Iterable, Mapping
+from enum import Enum
+
+from attrs import Factory, frozen
+
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.network import Port
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.store.view import View
+
+
+class Standing(Enum):
+    """How fit a task is for new connections."""
+
+    SERVING = "serving"
+    SILENT = "silent"
+    """The task was healthy, but its node does not answer."""
+    STARTING = "starting"
+    """The task runs, and its health check has not passed yet."""
+    LEAVING = "leaving"
+    """The task still runs, but is about to stop."""
+    UNHEALTHY = "unhealthy"
+    """The task's health check or readiness probe fails."""
+    WAITING = "waiting"
+    """The task does not run yet."""
+    ENDED = "ended"
+    LOST = "lost"
+    """The task was given up with its node. Connections to it are reset."""
+
+
+PREFERENCE = (Standing.SERVING, Standing.SILENT, Standing.STARTING, Standing.LEAVING)
+"""Traffic goes to the tasks with the first of these standings that any task has.
+
+Without a serving task, trying the next best is better than refusing: the only database still runs
+while its agent is away, and the members of a cluster must meet before they can be healthy.
+"""
+
+
+@frozen(kw_only=True)
+class Endpoint:
+    """A placed task that others may want to reach."""
+
+    task_id: TaskId
+    service_id: ServiceId
+    node_id: NodeId
+    slot: int
+    standing: Standing
+    addresses: Mapping[str, str] = Factory(dict)
+    """The task's address in each network that spans hosts."""
+    ports: tuple[Port, ...] = ()
+    """The published ports of the task's own revision."""
+    host_ports: Mapping[str, int] = Factory(dict)
+    """For each `TARGET/PROTOCOL`, the port of the node that leads to this task alone."""
+    is_process: bool = False
+    name_servers: tuple[str, ...] = ()
+    """The task's own servers for names outside the cluster (Compose `dns`)."""
+
+
+def standing_of(task: Task, node: Node | None) -> Standing:
+    """Return how fit a task on this node is for new connections."""
+    status = task.status
+    if status.state.is_terminal:
+        return Standing.LOST if status.state is TaskState.LOST else Standing.ENDED
+    if status.state < TaskState.RUNNING:
+        return Standing.WAITING
+    if status.health in (Health.UNHEALTHY, Health.NOT_READY):
+        return Standing.UNHEALTHY
+    if task.desired > DesiredState.RUNNING:
+        return Standing.LEAVING
+    if status.health is Health.STARTING:
+        return Standing.STARTING
+    return Standing.SERVING if node is not None and carries_traffic(node) else Standing.SILENT
+
+
+def carries_traffic(node: Node) -> bool:
+    """Return whether the node's host is believed to work. It works on while its node restarts."""
+    if node.state is NodeState.SUSPECT:
+        return node.restart_ms > 0
+    return node.state is not NodeState.DOWN
+
+
+def endpoint_of(view: View, task: Task) -> Endpoint | None:
+    """Return the task as an endpoint; None if it has ended, or has neither address nor port."""
+    if task.node_id is None:
+        return None
+    spec = view.spec_of(task).task
+    if not (task.addresses or spec.ports):
+        return None
+    standing = standing_of(task, view.nodes.get(task.node_id))
+    if standing is Standing.ENDED:
+        return None
+    servers = spec.options.get("dns")
+    return Endpoint(
+        task_id=task.id,
+        service_id=task.service_id,
+        node_id=task.node_id,
+        slot=task.slot,
+        standing=standing,
+        addresses=task.addresses,
+        ports=spec.ports,
+        host_ports=_host_ports(task.status.published),
+        is_process=spec.runtime is RuntimeKind.PROCESS,
+        name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
+    )
+
+
+def _host_ports(published: Iterable[str]) -> dict[str, int]:
+    """Return the ports in `ADDRESS:PUBLISHED->TARGET/PROTOCOL` that listen on all of IPv4."""
+    found: dict[str, int] = {}
+    for text in published:
+        outside, _, inside = text.partition("->")
+        address, _, port = outside.rpartition(":")
+        if address == "0.0.0.0" and port.isdecimal() and len(port) <= 5 and 0 < int(port) < 65_536:
+            found.setdefault(inside, int(port))
+    return found
+
+
+def chosen(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    """Return those endpoints of one service that get new connections, sorted by task id."""
+    fit = [one for one in endpoints if one.standing in PREFERENCE]
+    best = min((one.standing for one in fit), key=PREFERENCE.index, default=None)
+    return sorted((one for one in fit if one.standing is best), key=lambda one: one.task_id)

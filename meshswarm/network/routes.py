@@ -1,0 +1,164 @@
+"""Derive from the state what every node must know to route traffic, and keep a copy of it.
+
+Each route follows from one row and has that row's key. So a manager sends only the routes that have
+changed.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from attrs import Factory, evolve, frozen
+from immutables import Map
+
+from meshswarm import codec
+from meshswarm.ids import Index, NodeId, ServiceId, TaskId
+from meshswarm.model.network import EndpointMode, Network, Port, Wire
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import Service
+from meshswarm.network.endpoints import Endpoint, endpoint_of
+from meshswarm.store.view import Key, Table, View
+
+STREAM, APPLIED, CONFIRM = "routes", "routes.applied", "routes.confirm"
+"""The stream of routes; a node's note that they are in force; the call that waits for all nodes."""
+
+CONFIRM_S = 5.0
+"""How long a task that leaves waits for all nodes to stop sending it new connections."""
+
+
+@frozen(kw_only=True)
+class NodeRoute:
+    """How a node is reached."""
+
+    id: NodeId
+    name: str
+    number: int = 0
+    """The node's number; 0 if it cannot join networks across hosts."""
+    wire: Wire = Wire()
+    is_down: bool = False
+
+
+@frozen(kw_only=True)
+class ServiceRoute:
+    """The names and ports of a service."""
+
+    id: ServiceId
+    name: str
+    stack: str | None = None
+    aliases: Mapping[str, tuple[str, ...]] = Factory(dict)
+    """The service's further names in each of its networks."""
+    endpoint_mode: EndpointMode = EndpointMode.VIP
+    ports: tuple[Port, ...] = ()
+    """The ports that are published on every node."""
+    own_ports: tuple[int, ...] = ()
+    """The numbers of those ports on which the service's plain processes listen themselves."""
+    is_single: bool = False
+    """Whether the service has exactly one replica."""
+    created_at_ms: int = 0
+
+    @property
+    def short_name(self) -> str:
+        """Return the service's name in its Compose file."""
+        return self.name.removeprefix(f"{self.stack}_") if self.stack else self.name
+
+
+Route = NodeRoute | Network | ServiceRoute | Endpoint
+
+KINDS: Mapping[Table, type[Route]] = {
+    Table.NODES: NodeRoute,
+    Table.NETWORKS: Network,
+    Table.SERVICES: ServiceRoute,
+    Table.TASKS: Endpoint,
+}
+"""The tables from which routes follow. The fields of `Routes` have their names."""
+
+
+@frozen(kw_only=True)
+class Routes:
+    """All routes of the cluster at one log index."""
+
+    index: Index = Index(0)
+    nodes: Map[NodeId, NodeRoute] = Map()
+    networks: Map[str, Network] = Map()
+    services: Map[ServiceId, ServiceRoute] = Map()
+    tasks: Map[TaskId, Endpoint] = Map()
+
+    def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> "Routes":
+        """Return the routes after these changes. None removes a route."""
+        tables: dict[str, Any] = {one.value: getattr(self, one.value).mutate() for one in KINDS}
+        for (table, key), route in changes:
+            if route is None:
+                tables[table.value].pop(key, None)
+            else:
+                tables[table.value][key] = route
+        return Routes(index=index, **{name: rows.finish() for name, rows in tables.items()})
+
+
+def routes_of(view: View) -> Routes:
+    """Return all routes of this state."""
+    return Routes().changed(view.index, ((key, route_of(view, key)) for key in all_keys(view)))
+
+
+def all_keys(view: View) -> Iterable[Key]:
+    """Return the keys of all rows that may have a route."""
+    return ((table, key) for table in KINDS for key in getattr(view, table.value))
+
+
+def route_of(view: View, key: Key) -> Route | None:
+    """Return the route that follows from the row with this key, if any."""
+    table, name = key
+    if table is Table.TASKS and (task := view.tasks.get(TaskId(name))):
+        return endpoint_of(view, task)
+    if table is Table.SERVICES and (service := view.services.get(ServiceId(name))):
+        return _service_route(service)
+    if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
+        return _node_route(node)
+    return view.networks.get(name) if table is Table.NETWORKS else None
+
+
+def _node_route(node: Node) -> NodeRoute:
+    return NodeRoute(
+        id=node.id,
+        name=node.name,
+        number=node.number if node.is_wired else 0,
+        wire=evolve(node.description.wire, problems=()),
+        is_down=node.state is NodeState.DOWN,
+    )
+
+
+def _service_route(service: Service) -> ServiceRoute | None:
+    spec, task = service.spec, service.spec.task
+    ports = tuple(port for port in task.ports if port.is_ingress)
+    if not (ports or task.networks):
+        return None
+    hostname = str(task.options.get("hostname", ""))
+    own = (hostname,) if hostname and "{{" not in hostname else ()
+    return ServiceRoute(
+        id=service.id,
+        name=spec.name,
+        stack=spec.stack,
+        aliases={use.name: (*use.aliases, *own) for use in task.networks},
+        endpoint_mode=spec.endpoint_mode,
+        ports=ports,
+        own_ports=tuple(port.published for port in ports if task.host_port(port) == port.published),
+        is_single=spec.replicas == 1 and not spec.mode.is_global,
+        created_at_ms=service.created_at_ms,
+    )
+
+
+def encode_change(key: Key, route: Route | None) -> bytes:
+    """Return a changed route as one item of a CBOR array."""
+    return codec.dumps_in_order([key[0].value, key[1], route and codec.unstructure(route)])
+
+
+def decode_changes(data: bytes) -> list[tuple[Key, Route | None]]:
+    """Return the changes in a CBOR array, except those of tables that a later release adds.
+
+    :raises Undecodable: if the bytes are no such array.
+    """
+    known = {table.value: table for table in KINDS}
+    changes: list[tuple[Key, Route | None]] = []
+    for name, key, plain in codec.structure(codec.loads(data), list[tuple[str, str, Any]]):
+        if table := known.get(name):
+            route = None if plain is None else codec.structure(plain, KINDS[table], lenient=True)
+            changes.append(((table, key), route))
+    return changes

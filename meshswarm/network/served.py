@@ -1,0 +1,80 @@
+"""Define what a node's netserver serves: names, and ports that it forwards in user space."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, frozen
+
+from meshswarm.model.network import Protocol
+
+DNS_PORT = 4753
+"""The resolver's port. The kernel redirects port 53 to it, since another program may have that."""
+
+
+@frozen(kw_only=True)
+class Name:
+    """The addresses behind one name in one network."""
+
+    tasks: tuple[str, ...] = ()
+    """The addresses of the tasks that get traffic."""
+    virtual: tuple[str, ...] = ()
+    """The addresses of the services with this name; empty if the name stands for tasks."""
+    selves: tuple[str, ...] = ()
+    """The tasks that get their own address for this name. The only replica of a service may want
+    to listen on the address of its name."""
+
+
+@frozen(kw_only=True)
+class Asker:
+    """A task that may ask for names."""
+
+    addresses: Mapping[str, str]
+    """The task's address in each of its networks, in the order in which they are searched."""
+    stack: str = ""
+    is_balanced: bool = True
+    """Whether virtual addresses work in the task. If not, it gets the addresses of tasks."""
+    is_waiting: bool = False
+    """Whether the task's rules are still being loaded. Answers with virtual addresses wait."""
+    name_servers: tuple[str, ...] = ()
+    """The servers for other names; empty for those of the host."""
+
+
+@frozen(kw_only=True)
+class Zone:
+    """The names of one network."""
+
+    subnet: str
+    internal: bool = False
+    names: Mapping[str, Name] = Factory(dict)
+    """By name, in lower case and without a final dot."""
+    pointers: Mapping[str, str] = Factory(dict)
+    """The name of each address, for reverse look-ups."""
+
+
+@frozen(kw_only=True)
+class Forward:
+    """A published port on which the netserver listens."""
+
+    port: int
+    protocol: Protocol
+    near: tuple[tuple[str, int], ...] = ()
+    """The addresses and ports that get the connections, in turn."""
+    far: tuple[tuple[str, int], ...] = ()
+    """Those that get a connection if `near` is empty, or if none of `near` takes it."""
+
+
+@frozen(kw_only=True)
+class Served:
+    """Everything that a netserver serves."""
+
+    zones: Mapping[str, Zone] = Factory(dict)
+    """By the name of the network."""
+    askers: Mapping[str, Asker] = Factory(dict)
+    """By each of their addresses."""
+    forwards: tuple[Forward, ...] = ()
+    shares_ports: bool = False
+    """Whether other nodes on this host listen on the same ports."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Return whether no netserver is needed."""
+        return not (self.zones or self.forwards)
