@@ -7,10 +7,9 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from meshswarm.cli.rows import node_name
-from meshswarm.errors import NotFound
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.store.view import View
 
@@ -19,9 +18,6 @@ MOST_NODES = 5
 
 MOST_CALLED = 3
 """The number of services that a warning names as out of reach."""
-
-MOST_TOLD = 20
-"""The number of known networks that an error lists."""
 
 
 @frozen(kw_only=True)
@@ -175,27 +171,3 @@ def in_words(names: Collection[str]) -> str:
     if len(names) > MOST_NODES:
         return f"{', '.join(sorted(names)[:MOST_NODES])} and {len(names) - MOST_NODES} more"
     return f"{', '.join(most)} and {last}" if most else last
-
-
-def as_known(view: View, before: ServiceSpec, after: ServiceSpec) -> ServiceSpec:
-    """Return `after`, with its new networks configured like in the services that already use them.
-
-    :raises NotFound: for a network that no service uses, because its configuration is unknown.
-    """
-    had = {use.name for use in before.task.networks}
-    if all(use.name in had for use in after.task.networks):
-        return after
-    every = (use for service in view.sorted_services() for use in service.spec.task.networks)
-    known = {use.name: use for use in every}
-    for use in after.task.networks:
-        if use.name not in known and not use.external:
-            raise NotFound(
-                f"no service is in a network {use.name!r}",
-                details=sorted(known)[:MOST_TOLD],
-                hint=f"deploy a stack that has it; or, for one that the engines have already, "
-                f"meshswarm service update {after.name} --network-add name={use.name},external",
-            )
-    networks = (
-        evolve(known.get(use.name, use), aliases=use.aliases) for use in after.task.networks
-    )
-    return evolve(after, task=evolve(after.task, networks=tuple(networks)))

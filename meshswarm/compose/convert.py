@@ -18,6 +18,7 @@ from meshswarm.compose import (
     links,
     networks,
     placeholders,
+    ports,
     resources,
     seccomp,
     sharing,
@@ -31,7 +32,7 @@ from meshswarm.compose.placements import devices_of, placement_of
 from meshswarm.compose.value_types import EnvironmentFile
 from meshswarm.model.file import FileKind
 from meshswarm.model.job import JobSpec
-from meshswarm.model.network import NetworkMode, Port
+from meshswarm.model.network import EndpointMode, NetworkMode
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
     HealthCheck,
@@ -148,6 +149,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         max_unavailable=missing,
         max_unavailable_percent=missing_percent,
         on_lost_node=volumes.get("on_lost_node", LostNode.WAIT) if volumes else LostNode.WAIT,
+        endpoint_mode=deploy.get("endpoint_mode", EndpointMode.VIP),
         update=_update_policy(section, deploy, "update_config"),
         rollback=_update_policy(section, deploy, "rollback_config"),
         depends_on=dependencies.depends_on(
@@ -232,7 +234,6 @@ def _task(stack: _Stack, section: Section, deploy: Section) -> TaskSpec:
         working_dir=section.get("working_dir"),
         user=section.get("user"),
         labels=_labels(stack, section),
-        ports=_ports(section),
         mounts=tuple(_mount(stack, *mount) for mount in section.get("volumes", ())),
         healthcheck=_healthcheck(healthcheck) if healthcheck else None,
         healthcheck_disabled=_is_disabled(healthcheck) if healthcheck else False,
@@ -254,6 +255,7 @@ def _task(stack: _Stack, section: Section, deploy: Section) -> TaskSpec:
         exposed=section.get("expose", ()),
         pull_policy=image_builds.pull_policy(section),
     )
+    task = ports.with_ports(section, task)
     match runtime:
         case RuntimeKind.DOCKER:
             return _for_docker(stack, section, task)
@@ -295,28 +297,10 @@ def _for_process(section: Section, task: TaskSpec) -> TaskSpec:
     words = (*(task.entrypoint or ()), *(task.command or ()))
     if not words and not section.is_wrong("entrypoint") and not section.is_wrong("command"):
         section.cursor.cannot_run("needs a `command`: there is no image with one")
-    return evolve(task, image=None, ports=tuple(_own_port(section, port) for port in task.ports))
-
-
-def _own_port(section: Section, port: Port) -> Port:
-    """Return a port that the process opens itself, so it cannot be mapped."""
-    if port.published not in (0, port.target) or port.host_ip:
-        section.at("ports").fault(
-            f"a process opens its ports itself: write {port.target}, without address or mapping"
-        )
-    return evolve(port, published=port.target)
+    return evolve(task, image=None)
 
 
 # --- parts of a service ---------------------------------------------------------------------------
-
-
-def _ports(section: Section) -> tuple[Port, ...]:
-    """Return the published ports. A container in its host's network cannot publish any."""
-    found: tuple[Port, ...] = section.get("ports", ())
-    if found and section.get("network_mode") in (NetworkMode.HOST, NetworkMode.NONE):
-        section.at("ports").warn("nothing is published with this `network_mode`")
-        return ()
-    return found
 
 
 def _labels(stack: _Stack, section: Section) -> dict[str, str]:

@@ -81,13 +81,13 @@ def endpoint_address(text: str) -> str:
 
 def check(network: Section) -> None:
     """Warn about settings of an external network, which have no effect, and about overlay
-    networks."""
+    networks that cannot span hosts."""
     if network.get("external"):
         for key in _MAKING & network.places.keys():
             network.at(key).warn(f"`{key}` has no effect on an external network")
-    elif network.get("driver") == OVERLAY:
-        network.at("driver").warn(
-            "overlay networks do not reach across hosts yet: each host has a network of its own"
+    elif network.get("driver") == OVERLAY and (key := _use("", network, (), "").why_local):
+        network.at(key).warn(
+            f"with `{key}` the network stays within each host; remove it to span them"
         )
 
 

@@ -2,11 +2,16 @@
 
 import ipaddress
 import re
+from collections.abc import Container, Iterable, Iterator, Mapping
+
+from attrs import evolve
 
 from meshswarm.compose.cursor import Cursor, Section
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
-from meshswarm.compose.value_types import applied, section, text
-from meshswarm.model.network import Port, Protocol
+from meshswarm.compose.value_types import applied, section, text, whole
+from meshswarm.compose.yaml_source import Scalar
+from meshswarm.model.network import NetworkMode, Port, Protocol
+from meshswarm.model.service import RuntimeKind, TaskSpec
 
 MAX_PORTS = 1000
 """The largest number of ports of one service, counting each port of a range."""
@@ -14,45 +19,131 @@ MAX_PORTS = 1000
 PROTOCOLS = {protocol.value: protocol for protocol in Protocol}
 
 _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _PORT_OF_RANGE = "of this range, only the first port is published"
 
 
-def ports(cursor: Cursor) -> tuple[Port, ...]:
+HOST, INGRESS = "host", "ingress"
+
+Written = Mapping[Port, Cursor]
+"""Ports whose mode is not settled yet, each with its place in the file."""
+
+
+def ports(cursor: Cursor) -> Written:
     """Read all ports of the list, each once. Ranges become single ports."""
-    found: dict[Port, None] = {}
+    found: dict[Port, Cursor] = {}
     taken: set[tuple[str, int, Protocol]] = set()
-    is_implicit = False
     for item in cursor.items():
-        is_mapping = item.kind == "a mapping"
-        several = applied(_long if is_mapping else _short, item) or ()
-        is_implicit |= not is_mapping or "host" not in _mode_of(item)
-        for port in several:
+        for port in applied(_long if item.kind == "a mapping" else _short, item) or ():
             place = (port.host_ip, port.published, port.protocol)
             if port not in found and port.published and place in taken:
                 item.cannot_run(f"publishes {port.published}/{port.protocol.value} twice")
             taken.add(place)
-            found[port] = None
+            found[port] = item
     if len(found) > MAX_PORTS:
         cursor.cannot_run(f"publishes {len(found)} ports; a service may have {MAX_PORTS}")
-        return ()
-    if found and is_implicit:
-        cursor.warn(
-            "ports are published on the nodes that run the service (`mode: host`); "
-            "one port on every node comes with a later release"
+        return {}
+    return found
+
+
+def with_ports(service: Section, task: TaskSpec) -> TaskSpec:
+    """Return the task with the service's published ports and port variables."""
+    written: Written = service.get("ports", {})
+    if written and service.get("network_mode") in (NetworkMode.HOST, NetworkMode.NONE):
+        service.at("ports").warn("nothing is published with this `network_mode`")
+        written = {}
+    found: dict[Port, None] = {}
+    bound = bound_to_addresses(written)
+    for port, item in written.items():
+        wanted = _mode_of(item)
+        try:
+            settled = in_mode(port, wanted, task.runtime, bound)
+        except Unfit as error:
+            service.at("ports").refuse(error)
+            continue
+        if wanted == INGRESS and not settled.is_ingress:
+            item.warn(f"only the nodes of the tasks publish this port: {why_not_ingress(settled)}")
+        found[settled] = None
+    task = evolve(task, ports=tuple(found))
+    own: Section | None = service.get("x-meshswarm")
+    if own is not None and own.get("port_variables"):
+        task = evolve(task, port_variables=own.get("port_variables"))
+        for fault in variable_faults(task):
+            own.at("port_variables").fault(fault)
+    return task
+
+
+def bound_to_addresses(all_ports: Iterable[Port]) -> set[tuple[int, Protocol]]:
+    """Return the ports that are published on one address. No node can open them on all others."""
+    return {(one.published, one.protocol) for one in all_ports if not one.can_be_ingress}
+
+
+def in_mode(
+    port: Port, wanted: str, runtime: RuntimeKind, bound: Container[tuple[int, Protocol]]
+) -> Port:
+    """Return the port on every node, unless `wanted` is `host` or the port cannot be there.
+
+    `bound` is the result of `bound_to_addresses` for the service's ports.
+
+    :raises Unfit: if a plain process cannot have the port.
+    """
+    is_process = runtime is RuntimeKind.PROCESS
+    if is_process:
+        port = evolve(port, published=port.published or port.target)
+    if wanted != HOST and port.can_be_ingress and (port.published, port.protocol) not in bound:
+        return evolve(port, is_ingress=True)
+    if is_process and (port.published != port.target or port.host_ip):
+        raise Unfit(
+            f"a process opens its ports itself: write {port.target}, without address or mapping; "
+            "only a TCP or UDP port on every node can have another number"
         )
-    return tuple(found)
+    return port
+
+
+def why_not_ingress(port: Port) -> str:
+    """Return why `in_mode` has not put this port on every node."""
+    if port.protocol is Protocol.SCTP:
+        return "ingress needs TCP or UDP"
+    if not port.published:
+        return "ingress needs a fixed `published` port"
+    return "ingress does not go with a `host_ip` for the same port"
+
+
+def variables(cursor: Cursor) -> dict[str, int]:
+    """Read the names of variables, each with a port."""
+    found: dict[str, int] = {}
+    for name, place in (cursor.entries(named=True) or {}).items():
+        if not _VARIABLE.fullmatch(name):
+            place.fault("is not a valid name for a variable: use letters, digits and _")
+        elif (target := applied(whole(1, 65535), place)) is not None:
+            found[name] = target
+    return found
+
+
+def variable_faults(task: TaskSpec) -> Iterator[str]:
+    """Yield a message for each fault in the port variables of a task that has some."""
+    if task.runtime is not RuntimeKind.PROCESS:
+        yield "is for `runtime: process`; each container has its own ports, so remove it"
+        return
+    for name, target in task.port_variables.items():
+        if {port.is_ingress for port in task.ports if port.target == target} != {True}:
+            yield (
+                f"{name:.80} must name the target of a port on every node: "
+                f"write {target} under `ports`, without `mode: host`"
+            )
 
 
 def _mode_of(item: Cursor) -> str:
-    place = (item.entries() or {}).get("mode")
-    return str(place.scalar()) if place is not None and place.is_text else ""
+    """Return the `mode` that is written for the port; empty if there is none."""
+    place = (item.entries() or {}).get("mode") if item.kind == "a mapping" else None
+    return str(place.node.value) if place and isinstance(place.node, Scalar) else ""
 
 
 def short(text: str) -> tuple[Port, ...]:
     """Return the ports in `[[IP:][PUBLISHED]:]TARGET[/PROTOCOL]`. Each number may be a range.
 
     Of a range for one port of the container, the first port is published. Compose takes a free one,
-    so that several replicas fit on a host. Here each host runs one.
+    so that several replicas fit on a host. Here replicas share the port.
     """
     numbers, _, word = text.partition("/")
     protocol = PROTOCOLS.get(word.lower() or "tcp")
@@ -104,7 +195,7 @@ def published(cursor: Cursor) -> int:
 def mode(cursor: Cursor) -> str:
     """Read `host` (on the nodes that run the service) or `ingress` (on every node)."""
     given = text(cursor)
-    if given not in ("host", "ingress"):
+    if given not in (HOST, INGRESS):
         raise NotRunnable(f"must be host or ingress, not `{given:.40}`")
     return given
 

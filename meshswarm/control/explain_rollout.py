@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshswarm.control.dependencies import held_since_ms, unmet
 from meshswarm.control.durations import span
 from meshswarm.control.job_runs import tally_of
-from meshswarm.control.loads import fixed_ports
+from meshswarm.control.loads import fixed_ports, needed_ports
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollout_turns import (
     MAX_OBSTACLES,
@@ -92,14 +92,13 @@ def _what_helps(whatif: PassState, service: Service, slot: Slot) -> str:
                 "start-first needs room for one extra task; "
                 f"`meshswarm service update {name} {option} stop-first` needs none"
             )
-    wanted = {(port.published, port.protocol) for port in fixed_ports(spec)}
+    wanted = needed_ports(spec)
     takers = [
         other.spec.name
         for other in whatif.view.sorted_services()
-        if other.id != service.id
-        and any((port.published, port.protocol) in wanted for port in other.spec.task.ports)
+        if other.id != service.id and wanted & needed_ports(other.spec.task)
     ]
-    if not takers and wanted and service.spec.replicas > len(whatif.view.nodes):
+    if not takers and fixed_ports(spec) and service.spec.replicas > len(whatif.view.nodes):
         return "each task needs a node of its own, since they publish the same port"
     if not takers:
         return ""

@@ -12,21 +12,20 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from attrs import frozen
 
-from meshswarm.control.loads import Load, fixed_ports, shunned_by
-from meshswarm.model.network import Port
+from meshswarm.control.loads import Load, shunned_by
+from meshswarm.control.port_clashes import needs_forwarding, taken_port
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
 from meshswarm.model.placement import Affinity
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
 from meshswarm.model.service import Comparison, Constraint, TaskSpec
+from meshswarm.store.versions import is_earlier
 
 MAX_REASONS = 6
 """How many different refusals an explanation lists; it counts the others."""
 
 MAX_CONDITIONS = 10_000
 """How many parsed constraints, and how many nodes' parsed addresses, are cached."""
-
-ANY_ADDRESS = ("", "0.0.0.0", "::")
 
 
 @frozen(kw_only=True)
@@ -121,6 +120,28 @@ def allows_powers(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal 
     )
 
 
+def encrypts(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
+    """Refuse a node without WireGuard to other hosts if the task is in an encrypted network."""
+    network = _encrypted_network(spec)
+    if not network or (node.is_wired and node.description.wire.public_key):
+        return None
+    lacking = "WireGuard" if node.is_wired else "the overlay"
+    return Refusal(one="lacks", many="lack", rest=f"{lacking} for the encrypted network {network}")
+
+
+def _encrypted_network(spec: TaskSpec) -> str:
+    return next((use.name for use in spec.networks if use.is_encrypted), "")
+
+
+def forwards_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
+    """Refuse a node of release 0.1 for a process that does not listen on its published ports."""
+    if not needs_forwarding(spec) or not is_earlier(node):
+        return None
+    return Refusal(
+        one="runs", many="run", rest="an earlier release, which maps no ports of processes"
+    )
+
+
 def has_cpus(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node with fewer unreserved CPUs than the task reserves."""
     wanted = spec.reservations.nano_cpus
@@ -138,13 +159,9 @@ def has_memory(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | N
 
 
 def has_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
-    """Refuse a node where another task publishes one of the task's ports."""
-    if not load.ports:
-        return None
-    for port in fixed_ports(spec):
-        if any(_clash(port, taken) for taken in load.ports):
-            return _has(f"port {port.published}/{port.protocol.value} taken")
-    return None
+    """Refuse a node where another task has one of the task's ports, and does not share it."""
+    port = taken_port(node, spec, load, name)
+    return None if port is None else _has(f"port {port.published}/{port.protocol.value} taken")
 
 
 def keeps_to_limit(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
@@ -187,6 +204,8 @@ BY_NODE: tuple[tuple[Filter, Callable[[TaskSpec], object]], ...] = (
     (fits_platform, lambda spec: spec.platform),
     (meets_constraints, lambda spec: spec.constraints),
     (allows_powers, powers_of),
+    (encrypts, _encrypted_network),
+    (forwards_ports, needs_forwarding),
 )
 """Filters that depend on the node and the task's spec, each with a test whether the spec needs
 it."""
@@ -240,6 +259,11 @@ def suits(spec: TaskSpec) -> Callable[[Node], bool] | None:
         return None
     conditions = [condition(constraint) for constraint in spec.constraints]
     nothing = Load()
+    others = [
+        check
+        for check, matters in BY_NODE
+        if check not in (meets_constraints, allows_powers) and matters(spec)
+    ]
 
     def suited(node: Node) -> bool:
         for holds_of in conditions:
@@ -247,7 +271,7 @@ def suits(spec: TaskSpec) -> Callable[[Node], bool] | None:
                 return False
         if node.description.forbidden and allows_powers(node, spec, nothing, "") is not None:
             return False
-        return fits_platform(node, spec, nothing, "") is None
+        return first_refusal(others, node, spec, nothing, "") is None
 
     return suited
 
@@ -420,16 +444,3 @@ def _reader(key: str) -> Callable[[Node], Sequence[str]] | None:
 def arch_of(node: Node) -> str:
     """Return the node's architecture by Docker's name for it."""
     return ARCHITECTURES.get(node.description.arch, node.description.arch)
-
-
-def _clash(one: Port, other: Port) -> bool:
-    """Return whether the two ports cannot be published on one node."""
-    return (
-        one.published == other.published
-        and one.protocol is other.protocol
-        and (
-            one.host_ip == other.host_ip
-            or one.host_ip in ANY_ADDRESS
-            or other.host_ip in ANY_ADDRESS
-        )
-    )

@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 from immutables import Map
 
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.network import Port
+from meshswarm.model.network import Port, Protocol
 from meshswarm.model.resources import DeviceGrant
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
@@ -22,6 +22,11 @@ ASSUMED_NANO_CPUS = 100_000_000
 ASSUMED_MEMORY_BYTES = 128 << 20
 """The least that a task is assumed to use. A task without reservations uses something too, and
 nobody knows how much."""
+
+SharedPort = tuple[int, Protocol, str]
+"""An ingress port: its published number, its protocol, and the full name of its service."""
+
+T = TypeVar("T")
 
 
 @frozen(kw_only=True)
@@ -38,7 +43,9 @@ class Load:
     weighed_memory_bytes: int = 0
     """Reserved memory, but at least `ASSUMED_MEMORY_BYTES` for each task."""
     ports: tuple[Port, ...] = ()
-    """Ports of the node that tasks publish by a fixed number."""
+    """Ports of the node that single tasks take by a fixed number."""
+    ingress: Map[SharedPort, int] = Map()
+    """Number of tasks by each port that they share with the other tasks of their service."""
     services: Map[str, int] = Map()
     """Number of tasks by the name of their service."""
     stopping: Map[str, int] = Map()
@@ -57,6 +64,7 @@ class Load:
             weighed_nano_cpus=self.weighed_nano_cpus + times * more.weighed_nano_cpus,
             weighed_memory_bytes=self.weighed_memory_bytes + times * more.weighed_memory_bytes,
             ports=self.ports + times * more.ports if more.ports else self.ports,
+            ingress=_sum(self.ingress, more.ingress, times) if more.ingress else self.ingress,
             services=self.services.set(name, self.services.get(name, 0) + times),
             stopping=self.stopping,
             shunned=self.shunned | more.shunned if more.shunned else self.shunned,
@@ -72,6 +80,7 @@ class Load:
             weighed_nano_cpus=self.weighed_nano_cpus + more.weighed_nano_cpus,
             weighed_memory_bytes=self.weighed_memory_bytes + more.weighed_memory_bytes,
             ports=self.ports + more.ports,
+            ingress=_sum(self.ingress, more.ingress),
             services=_sum(self.services, more.services),
             stopping=_sum(self.stopping, more.stopping),
             shunned=self.shunned | more.shunned,
@@ -93,6 +102,7 @@ class Load:
             weighed_nano_cpus=self.weighed_nano_cpus - part.weighed_nano_cpus,
             weighed_memory_bytes=self.weighed_memory_bytes - part.weighed_memory_bytes,
             ports=_rest(self.ports, part.ports),
+            ingress=_sum(self.ingress, part.ingress, -1),
             services=_sum(self.services, part.services, -1),
             stopping=_sum(self.stopping, part.stopping, -1),
             shunned=self.shunned,
@@ -108,15 +118,12 @@ class Load:
         return self.services.get(name, 0) - self.stopping.get(name, 0)
 
 
-def _sum(counts: Map[str, int], others: Map[str, int], sign: int = 1) -> Map[str, int]:
-    """Return the counts with the others added (`sign` 1) or subtracted (-1), without zeros."""
+def _sum(counts: Map[T, int], others: Map[T, int], times: int = 1) -> Map[T, int]:
+    """Return the counts with the others added `times` times (-1 subtracts), without zeros."""
     for name, count in others.items():
-        total = counts.get(name, 0) + sign * count
+        total = counts.get(name, 0) + times * count
         counts = counts.set(name, total) if total else counts.delete(name)
     return counts
-
-
-T = TypeVar("T")
 
 
 def _rest(things: tuple[T, ...], gone: tuple[T, ...]) -> tuple[T, ...]:
@@ -139,6 +146,7 @@ class More:
     weighed_nano_cpus: int
     weighed_memory_bytes: int
     ports: tuple[Port, ...]
+    ingress: Map[SharedPort, int]
     shunned: frozenset[str]
 
 
@@ -152,13 +160,28 @@ def more_of(spec: TaskSpec, name: str) -> More:
         weighed_nano_cpus=max(reserved.nano_cpus, ASSUMED_NANO_CPUS),
         weighed_memory_bytes=max(reserved.memory_bytes, ASSUMED_MEMORY_BYTES),
         ports=fixed_ports(spec),
+        ingress=_shared_ports(spec, name),
         shunned=shunned_by(spec),
     )
 
 
 def fixed_ports(spec: TaskSpec) -> tuple[Port, ...]:
     """Return the ports of the node that the task takes for itself alone."""
-    return tuple(port for port in spec.ports if port.published)
+    return tuple(
+        port if number == port.published else evolve(port, published=number)
+        for port in spec.ports
+        if (number := spec.host_port(port))
+    )
+
+
+def needed_ports(spec: TaskSpec) -> frozenset[tuple[int, Protocol]]:
+    """Return the ports of a node that the task needs, alone or with its service."""
+    ports = (*spec.ports, *fixed_ports(spec))
+    return frozenset((port.published, port.protocol) for port in ports if port.published)
+
+
+def _shared_ports(spec: TaskSpec, name: str) -> Map[SharedPort, int]:
+    return Map({(port.published, port.protocol, name): 1 for port in spec.ports if port.is_ingress})
 
 
 def shunned_by(spec: TaskSpec) -> frozenset[str]:
@@ -233,6 +256,7 @@ def _counted(view: View, rows: Iterable[Task]) -> Load:
     over, wanted = int(TaskState.COMPLETE), int(DesiredState.RUNNING)
     tasks = cpus = memory = weighed_cpus = weighed_memory = 0
     ports: tuple[Port, ...] = ()
+    ingress: Map[SharedPort, int] = Map()
     services: Counter[str] = Counter()
     stopping: Counter[str] = Counter()
     shunned: frozenset[str] = frozenset()
@@ -252,6 +276,7 @@ def _counted(view: View, rows: Iterable[Task]) -> Load:
             stopping[task.service_name] += 1
         if spec.ports:
             ports += fixed_ports(spec)
+            ingress = _sum(ingress, _shared_ports(spec, task.service_name))
         if spec.placement.affinities:
             shunned |= shunned_by(spec)
         devices += task.devices
@@ -262,6 +287,7 @@ def _counted(view: View, rows: Iterable[Task]) -> Load:
         weighed_nano_cpus=weighed_cpus,
         weighed_memory_bytes=weighed_memory,
         ports=ports,
+        ingress=ingress,
         services=Map(services),
         stopping=Map(stopping),
         shunned=shunned,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from meshswarm.cli.service_update import list_edits, spec_edits
+from meshswarm.cli.service_update import list_edits, port_edits, spec_edits
 from meshswarm.cli.service_update.spec_edits import Edit
 from meshswarm.compose import parse_text, placements
 from meshswarm.model.file import FileKind
@@ -78,8 +78,9 @@ EDITS: Mapping[str, Callable[[Any], Edit]] = {
     "container_label_add": _with(spec_edits.container_labels),
     "constraint_rm": _without(spec_edits.constraints),
     "constraint_add": _with(spec_edits.constraints),
-    "publish_rm": list_edits.unpublish,
-    "publish_add": list_edits.publish,
+    "publish_rm": port_edits.unpublish,
+    "publish_add": port_edits.publish,
+    "endpoint_mode": spec_edits.endpoint_mode,
     "mount_rm": list_edits.unmount,
     "mount_add": list_edits.mount,
     "config_rm": partial(list_edits.disuse, FileKind.CONFIG),

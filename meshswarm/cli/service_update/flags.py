@@ -69,8 +69,13 @@ OPTIONS: Mapping[str, Any] = {
     ),
     "publish_add": _texts(
         "PORT",
-        "Publish a port on the nodes that run the tasks, as `8080:80` or "
-        "`published=8080,target=80`",
+        "Publish a port on every node, as `8080:80`, or only on the nodes of the tasks, as "
+        "`published=8080,target=80,mode=host`",
+    ),
+    "endpoint_mode": _option(
+        str,
+        "Let the service's name lead to one virtual address (vip), or to its tasks (dnsrr).",
+        "WORD",
     ),
     "mount_rm": _texts("TARGET", "Remove the mount at this path in the container"),
     "mount_add": _texts(

@@ -1,4 +1,4 @@
-"""Edit the lists of a service: ports, mounts, files, networks, devices and preferences.
+"""Edit the lists of a service: mounts, files, networks, devices and preferences.
 
 Values are written as for Docker's `service update`. Pure.
 """
@@ -11,93 +11,16 @@ from attrs import evolve
 from meshswarm.cli.key_value_options import fields
 from meshswarm.cli.pair_arguments import split_count
 from meshswarm.cli.service_update.spec_edits import Edit, parsed
-from meshswarm.compose import files, mounts, placements, ports
+from meshswarm.compose import files, mounts, placements
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.parse_text import size
 from meshswarm.model.file import FileKind, FileUse
-from meshswarm.model.network import NetworkUse, Port
+from meshswarm.model.network import NetworkUse
 from meshswarm.model.resources import DeviceRequest
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 
 _MOST_IN_HINT = 10
-
-
-# --- ports --------------------------------------------------------------------------------------
-
-
-def publish(texts: Sequence[str]) -> Edit:
-    """Publish further ports. Ports that are already published stay as they are."""
-    added = [port for text in texts for port in parsed(_ports, text, "--publish-add")]
-
-    def edit(spec: ServiceSpec) -> ServiceSpec:
-        task = spec.task
-        if task.network_service is not None:
-            said = f"the service shares the network of {task.network_service}: publish ports there"
-            raise _unfit(said, "--publish-add")
-        if task.network_mode is not None:
-            raise _unfit("the service's network mode publishes no ports", "--publish-add")
-        new = [_own(port) if task.runtime is RuntimeKind.PROCESS else port for port in added]
-        found = dict.fromkeys((*task.ports, *new))
-        if len(found) > ports.MAX_PORTS:
-            raise _unfit(f"a service may have {ports.MAX_PORTS} ports", "--publish-add")
-        taken: set[object] = set()
-        for port in found:
-            place = (port.host_ip, port.published, port.protocol)
-            if port.published and place in taken:
-                raise _unfit(
-                    f"{port.published}/{port.protocol.value} is published already; take the other "
-                    "off with --publish-rm",
-                    "--publish-add",
-                )
-            taken.add(place)
-        return evolve(spec, task=evolve(task, ports=tuple(found)))
-
-    return edit
-
-
-def unpublish(texts: Sequence[str]) -> Edit:
-    """Stop publishing these ports: `80`, `80/udp`, or exactly `8080:80`."""
-    removed = [(text, parsed(ports.short, text, "--publish-rm")) for text in texts]
-
-    def edit(spec: ServiceSpec) -> ServiceSpec:
-        left = spec.task.ports
-        for text, wanted in removed:
-            gone = [port for port in left if any(_is_meant(port, text, one) for one in wanted)]
-            if not gone:
-                raise _unfit(f"the service does not publish {text}", "--publish-rm")
-            left = tuple(port for port in left if port not in gone)
-        return evolve(spec, task=evolve(spec.task, ports=left))
-
-    return edit
-
-
-def _is_meant(port: Port, text: str, wanted: Port) -> bool:
-    return (
-        port.target == wanted.target
-        and ("/" not in text or port.protocol is wanted.protocol)
-        and (":" not in text or port.published == wanted.published)
-    )
-
-
-def _ports(text: str) -> tuple[Port, ...]:
-    if "=" not in text:
-        return ports.short(text)
-    given = fields(text, ("target", "published", "protocol", "mode", "host_ip"))
-    if given.get("mode", "host") != "host":
-        raise Unfit("`ingress` comes with a later release; write mode=host, or leave it out")
-    host_ip = ports.address(given.get("host_ip"))
-    short = f"{given.get('published')}:{given.needed('target')}/{given.get('protocol')}"
-    return tuple(evolve(port, host_ip=host_ip) for port in ports.short(short))
-
-
-def _own(port: Port) -> Port:
-    if port.published not in (0, port.target) or port.host_ip:
-        raise _unfit(
-            f"a process opens its ports itself: write {port.target}, without address or mapping",
-            "--publish-add",
-        )
-    return evolve(port, published=port.target)
 
 
 # --- mounts -------------------------------------------------------------------------------------
@@ -239,7 +162,7 @@ def _use(kind: FileKind, text: str, runtime: RuntimeKind) -> FileUse:
 def join(texts: Sequence[str]) -> Edit:
     """Connect the containers to further networks.
 
-    `network_warnings.as_known` completes their settings.
+    `network_specs.as_known` completes their settings.
     """
     added = [parsed(_network, text, "--network-add") for text in texts]
     _refuse_twice((one.name for one in added), "--network-add")

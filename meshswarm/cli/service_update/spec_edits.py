@@ -8,10 +8,11 @@ from typing import Any, TypeVar
 import typer
 from attrs import evolve
 
-from meshswarm.cli.network_warnings import as_known
+from meshswarm.cli.network_specs import as_known
 from meshswarm.cli.pair_arguments import split_pair
-from meshswarm.compose import parse_text
+from meshswarm.compose import parse_text, ports
 from meshswarm.compose.diagnostics import Unfit
+from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import HealthCheck, Mode, RuntimeKind, ServiceSpec
 from meshswarm.store.commands import Command, PutService, RestartService
@@ -53,6 +54,8 @@ def forced(name: str, edits: Sequence[Edit]) -> Callable[[View], Command | None]
 def _edited(spec: ServiceSpec, edits: Sequence[Edit]) -> ServiceSpec:
     for edit in edits:
         spec = edit(spec)
+    if spec.task.port_variables and (fault := next(ports.variable_faults(spec.task), "")):
+        raise typer.BadParameter(f"the port variable {fault}; or deploy the file without it")
     return spec
 
 
@@ -73,6 +76,12 @@ def image(name: str) -> Edit:
         return evolve(spec, task=evolve(spec.task, image=name))
 
     return edit
+
+
+def endpoint_mode(word: str) -> Edit:
+    """Change what the service's name leads to."""
+    mode = one_of(EndpointMode, word, "--endpoint-mode")
+    return lambda spec: evolve(spec, endpoint_mode=mode)
 
 
 def resources(which: str, **fields: int) -> Edit:

@@ -1,7 +1,7 @@
 """The attributes under `deploy`: number of tasks, resources, restarts, placement and rollouts."""
 
 from meshswarm.compose import parse_text, placements, value_types
-from meshswarm.compose.attributes.notation import Rows, ignored, refused, under, yes
+from meshswarm.compose.attributes.notation import Rows, refused, under, yes
 from meshswarm.compose.attributes.probes import MAX_COUNT
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.compose.value_types import (
@@ -14,6 +14,7 @@ from meshswarm.compose.value_types import (
     whole,
     written,
 )
+from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import Mode, RestartCondition
 
@@ -141,7 +142,12 @@ DEPLOY: Rows = (
         whole(0, MAX_COUNT),
         "The largest number of tasks on one node; 0: no limit",
     ),
-    ignored("endpoint_mode", "`endpoint_mode` has no effect yet: names lead to each task", text),
+    yes(
+        "endpoint_mode",
+        choice({mode.value: mode for mode in EndpointMode}, is_open=True),
+        "vip (default): the name leads to one virtual address; dnsrr: to those of the tasks",
+        empty_is_unset=True,
+    ),
 )
 
 ROLLOUT: Rows = (

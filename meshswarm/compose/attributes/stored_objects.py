@@ -23,14 +23,18 @@ NETWORK: Rows = (
         value_types.flag,
         "true: the network is made by another stack, or by hand on each node",
     ),
-    yes("internal", value_types.flag, "true: the network has no connection outside the host"),
+    yes("internal", value_types.flag, "true: the network has no connection to the outside"),
     yes(
         "driver",
         written(networks.driver),
-        "bridge (default), overlay, macvlan, ...",
+        "bridge (default) and overlay span hosts; others, such as macvlan, stay within each",
         empty_is_unset=True,
     ),
-    yes("driver_opts", value_types.options, "The options of the driver"),
+    yes(
+        "driver_opts",
+        value_types.options,
+        "The options of the driver; `encrypted` demands WireGuard between hosts",
+    ),
     yes("labels", value_types.labels, "Labels, set at creation"),
     ignored(
         "attachable",

@@ -29,6 +29,7 @@ from meshswarm.compose.attributes.notation import refused as _refused
 from meshswarm.compose.attributes.notation import under as _under
 from meshswarm.compose.attributes.notation import yes as _yes
 from meshswarm.compose.attributes.probes import HEALTHCHECK, MAX_COUNT, PROBES
+from meshswarm.compose.attributes.published_ports import PORT
 from meshswarm.compose.attributes.stored_objects import CONFIG, NETWORK, SECRET, USE, VOLUME
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.compose.value_types import (
@@ -61,7 +62,7 @@ _TOP: _Rows = (
     _yes("services.*", section, "A service"),
     _yes("volumes", names_of("volume"), "Named volumes"),
     _yes("volumes.*", section, "A named volume", nullable=True),
-    _yes("networks", names_of("network"), "Networks by name; each node has its own"),
+    _yes("networks", names_of("network"), "Networks by name"),
     _yes("networks.*", section, "A network", nullable=True),
     _yes("configs", names_of("config"), "Configuration files that the cluster keeps for services"),
     _yes("configs.*", section, "A config"),
@@ -93,7 +94,7 @@ _SERVICE: _Rows = (
     _yes("working_dir", optional_text, "The working directory"),
     _yes("user", optional_text, "USER, UID, USER:GROUP or UID:GID"),
     _yes("labels", value_types.labels, "The labels of each container"),
-    _yes("ports", ports.ports, "The ports to publish on the nodes that run the tasks"),
+    _yes("ports", ports.ports, "The ports to publish, by default on every node"),
     _yes(
         "volumes",
         mounts.mounts,
@@ -142,6 +143,11 @@ _SERVICE: _Rows = (
         "x-meshswarm.runtime",
         choice({kind.value: kind for kind in RuntimeKind}),
         "docker, or process: a plain process on the node, without an image",
+    ),
+    _yes(
+        "x-meshswarm.port_variables",
+        ports.variables,
+        "PORT: 8080 makes a plain process listen on a free port, given in $PORT, in place of 8080",
     ),
     _yes(
         "x-meshswarm.priority",
@@ -225,7 +231,7 @@ _SERVICE: _Rows = (
     _yes(
         "networks",
         networks.uses,
-        "Networks in which the tasks of one node find each other by name (default)",
+        "Networks in which tasks find each other by name (default)",
         not_in_process="a process has the host's network",
     ),
     _yes("networks.*", section, "The settings of the service in that network", nullable=True),
@@ -352,23 +358,6 @@ _SERVICE: _Rows = (
     *_refused("log_driver log_opt net", _DEAD, is_in_compose=False),
 )
 
-_PORT: _Rows = (
-    _yes("target", whole(1, 65535), "The port of the container"),
-    _yes(
-        "published",
-        ports.published,
-        "The port of the node; 0 (default): a free port",
-        empty_is_unset=True,
-    ),
-    _yes(
-        "protocol", choice(ports.PROTOCOLS, is_open=True), "tcp, udp or sctp", empty_is_unset=True
-    ),
-    _yes("host_ip", ports.host_ip, "The address of the node to listen on"),
-    _yes("mode", ports.mode, "host, or ingress: on every node", empty_is_unset=True),
-    _yes("name", text, "The name of the port"),
-    _yes("app_protocol", text, "The protocol of the application: http"),
-)
-
 _MOUNT: _Rows = (
     _yes(
         "type",
@@ -473,7 +462,7 @@ TABLE: Table = {
     for row in (
         *_TOP,
         *_under("services.*", *_SERVICE),
-        *_under("services.*.ports.*", *_PORT),
+        *_under("services.*.ports.*", *PORT),
         *_under("services.*.volumes.*", *_MOUNT),
         *_under("services.*.healthcheck", *HEALTHCHECK),
         *_under("services.*.x-meshswarm.probes", *PROBES),
@@ -487,7 +476,7 @@ TABLE: Table = {
         *_under("configs.*", *CONFIG),
         *_under("secrets.*", *SECRET),
         *_under("jobs.*", *_JOB),
-        *_under("jobs.*.ports.*", *_PORT),
+        *_under("jobs.*.ports.*", *PORT),
         *_under("jobs.*.volumes.*", *_MOUNT),
         *_under("jobs.*.healthcheck", *HEALTHCHECK),
         *_under("jobs.*.configs.*", *USE),
