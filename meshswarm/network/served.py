@@ -73,6 +73,8 @@ class Served:
     forwards: tuple[Forward, ...] = ()
     shares_ports: bool = False
     """Whether other nodes on this host listen on the same ports."""
+    cluster_id: str = ""
+    """Ports are shared only among netservers with the same value."""
 
     @property
     def is_empty(self) -> bool:

@@ -21,6 +21,7 @@ from attrs import evolve
 
 from meshswarm.agent import probes
 from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -293,8 +294,9 @@ def kill_all(data_dir: Path) -> int:
     """Kill every process that the agent of this data directory started; return how many there were.
 
     This imitates the loss of the host, so no agent need be running. It blocks until the processes
-    are gone.
+    are gone. The netserver is killed too, but not counted.
     """
+    Directory(data_dir).kill()
     return host_calls.kill_all(root_of(data_dir), KILL_TIMEOUT_S)
 
 

@@ -1,0 +1,105 @@
+"""The netserver's directory, by which a later agent finds the process.
+
+process   one line: PID START BOOT_ID RELEASE
+socket    takes the agent's requests
+log       warnings and errors
+"""
+
+import contextlib
+import os
+import signal
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+from meshswarm.agent.network.netserver.sockets import closed_on_error
+from meshswarm.agent.runtimes import procfs
+
+KILL_S = 5.0
+"""How long to wait for the end of a killed netserver."""
+
+MAX_LOG_BYTES = 1024 * 1024
+
+
+class Directory:
+    """The files of the netserver that belongs to an agent's data directory."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.path = data_dir.absolute() / "netserver"
+        self.log = self.path / "log"
+        self._process = self.path / "process"
+
+    def note(self, pid: int, release: str) -> None:
+        """Name this process as the netserver, unless it has ended."""
+        if mark := procfs.mark_of(pid):
+            aside = self._process.with_suffix(".new")
+            aside.write_text(f"{pid} {mark.start} {procfs.boot_id()} {release}\n")
+            aside.replace(self._process)
+
+    def noted(self) -> tuple[procfs.Mark, str] | None:
+        """Return the process that was named since the host's boot, and its release."""
+        try:
+            pid, start, boot_id, release, *_ = self._process.read_text().split()
+            mark = procfs.Mark(int(pid), int(start))
+        except (FileNotFoundError, NotADirectoryError, ValueError):
+            return None
+        return (mark, release) if boot_id == procfs.boot_id() else None
+
+    def running_release(self) -> str | None:
+        """Return the release of the netserver; None if no netserver runs."""
+        noted = self.noted()
+        return noted[1] if noted and noted[0].is_alive else None
+
+    def kill(self) -> None:
+        """End the netserver, if one runs, and wait until its ports are free."""
+        noted = self.noted()
+        if noted is None:
+            return
+        mark, _ = noted
+        if procfs.send(mark, signal.SIGKILL):
+            procfs.await_end([mark], KILL_S)
+            with contextlib.suppress(ChildProcessError):  # it is our child if we are process 1
+                os.waitpid(mark.pid, os.WNOHANG)
+        self._process.unlink(missing_ok=True)
+        (self.path / "socket").unlink(missing_ok=True)
+
+    def listen(self) -> socket.socket:
+        """Create the directory, which only our user may enter, and a new socket in it."""
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.trim_log()
+        (self.path / "socket").unlink(missing_ok=True)
+        with self._address() as address, closed_on_error(socket.AF_UNIX) as listener:
+            listener.bind(address)
+            listener.listen()
+            return listener
+
+    def connect(self) -> socket.socket:
+        """Return a connection to the netserver. This never waits."""
+        with self._address() as address, closed_on_error(socket.AF_UNIX) as connection:
+            try:
+                connection.connect(address)
+            except BlockingIOError as error:
+                raise ConnectionRefusedError("it accepts no connections") from error
+            return connection
+
+    @contextlib.contextmanager
+    def _address(self) -> Iterator[str]:
+        """Yield a short path of the socket: an address has at most 107 bytes."""
+        descriptor = os.open(self.path, os.O_PATH | os.O_DIRECTORY)
+        try:
+            yield f"/proc/self/fd/{descriptor}/socket"
+        finally:
+            os.close(descriptor)
+
+    def trim_log(self) -> None:
+        """Empty the log if it has grown too large."""
+        with contextlib.suppress(FileNotFoundError):
+            if self.log.stat().st_size > MAX_LOG_BYTES:
+                os.truncate(self.log, 0)
+
+    def last_words(self) -> str:
+        """Return the last line of the log; empty if there is no log."""
+        try:
+            return self.log.read_text(errors="replace").strip().rpartition("\n")[2][:300]
+        except FileNotFoundError:
+            return ""

@@ -1,0 +1,111 @@
+"""Answer the DNS queries of tasks over UDP and TCP, as `network.dns` decides."""
+
+import asyncio
+import contextlib
+import random
+import socket
+from collections import Counter
+from collections.abc import Coroutine
+
+from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network.netserver.sockets import Receiver, Sender
+from meshswarm.agent.network.netserver.upstream import Upstream, framed, read_framed
+from meshswarm.network import dns
+from meshswarm.network.dns import Relay, Reply
+from meshswarm.network.served import Served
+
+HOLD_S = 3.0
+"""How long an answer with virtual addresses waits for the asker's rules."""
+
+IDLE_S = 10.0
+"""How long a TCP client may take to send a query, or to read an answer."""
+
+MAX_PENDING, MAX_PENDING_OF_TASK = 1_024, 256
+"""How many waiting queries and TCP connections there may be, in all and from one address."""
+
+
+class Resolver:
+    """Answers queries from the latest `Served`."""
+
+    def __init__(self, group: asyncio.TaskGroup, upstream: Upstream | None = None) -> None:
+        self._group = group
+        self._upstream = upstream or Upstream()
+        self._served = Served()
+        self._changed = asyncio.Event()
+        self._pending: Counter[str] = Counter()
+
+    def change(self, served: Served) -> None:
+        """Take new names, and decide again about the answers that are held."""
+        self._served = served
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def take_datagram(self, receiver: Receiver, query: bytes, sender: Sender) -> None:
+        """Answer a query over UDP. Known names are answered even while too many queries wait."""
+        source = sender.source[0]
+        decision = self._decide(source, query, is_tcp=False)
+        if decision is None:
+            return
+        if (isinstance(decision, Relay) or decision.is_early) and self._admits(source):
+            self._begin(source, self._reply_later(receiver, query, sender))
+        else:
+            data = decision.failure if isinstance(decision, Relay) else decision.data
+            receiver.reply(data, sender)
+
+    def take_connection(self, connection: socket.socket, address: tuple[str, int]) -> None:
+        """Answer the queries on a new TCP connection."""
+        source = address[0]
+        if dns.asker_at(self._served, source) is not None and self._admits(source):
+            self._begin(source, self._converse(connection, source))
+        else:
+            sockets.reset(connection)
+
+    def _admits(self, source: str) -> bool:
+        if self._pending[source] < MAX_PENDING_OF_TASK and self._pending.total() < MAX_PENDING:
+            return True
+        sockets.warn("too many queries wait, %d of them from %s", self._pending[source], source)
+        return False
+
+    def _begin(self, source: str, work: Coroutine[None, None, None]) -> None:
+        def release(_: object) -> None:
+            self._pending[source] -= 1
+            if not self._pending[source]:
+                del self._pending[source]
+
+        self._pending[source] += 1
+        self._group.create_task(work, name="query").add_done_callback(release)
+
+    async def _reply_later(self, receiver: Receiver, query: bytes, sender: Sender) -> None:
+        if response := await self._respond(sender.source[0], query, is_tcp=False):
+            receiver.reply(response, sender)
+
+    async def _converse(self, connection: socket.socket, source: str) -> None:
+        with connection, contextlib.suppress(OSError):  # the client has left, or is idle
+            while True:
+                async with asyncio.timeout(IDLE_S):
+                    query = await read_framed(connection)
+                response = await self._respond(source, query, is_tcp=True)
+                if response is None:
+                    return
+                async with asyncio.timeout(IDLE_S):
+                    await asyncio.get_running_loop().sock_sendall(connection, framed(response))
+                await asyncio.sleep(0)  # none of the above waits if the client is fast
+
+    async def _respond(self, source: str, query: bytes, *, is_tcp: bool) -> bytes | None:
+        decision = self._decide(source, query, is_tcp=is_tcp)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HOLD_S):
+                while isinstance(decision, Reply) and decision.is_early:
+                    await self._changed.wait()
+                    decision = self._decide(source, query, is_tcp=is_tcp)
+        if isinstance(decision, Relay):
+            servers = decision.name_servers or self._upstream.host_servers()
+            return await self._upstream.ask(servers, query, is_tcp=is_tcp) or decision.failure
+        return None if decision is None else decision.data
+
+    def _decide(self, source: str, query: bytes, *, is_tcp: bool) -> Reply | Relay | None:
+        try:
+            return dns.answer(self._served, source, query, is_tcp=is_tcp, shuffle=random.shuffle)
+        except Exception as error:  # noqa: BLE001 - one query must not end all connections
+            sockets.warn("cannot answer the query %s: %r", query[:300].hex(), error)
+            return None

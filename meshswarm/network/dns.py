@@ -1,0 +1,247 @@
+"""Decide how to answer a task's DNS query (RFC 1035; EDNS: RFC 6891).
+
+The source address says which task asks, and so which networks it may see. All records have a TTL of
+0, so a change shows with the next query.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network, ip_address
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
+import dns.opcode
+import dns.rcode
+import dns.rdata
+import dns.rrset
+from attrs import frozen
+from dns.rdataclass import IN
+from dns.rdatatype import RdataType
+from dns.rdtypes.ANY.PTR import PTR
+from dns.rdtypes.IN.A import A
+
+from meshswarm.network.served import Asker, Served
+
+HEADER_BYTES = 12
+RECORD_BYTES = 16
+"""The size of an address record whose name points to the question."""
+
+MAX_QUERY_BYTES = 4_096
+PLAIN_BYTES, EDNS_BYTES, TCP_BYTES = 512, 1_232, 65_535
+"""The largest answers. 1,232 bytes fit into one packet on every network."""
+
+MAX_NAME_SERVERS = 3
+"""How many other servers are asked for one name, as in resolv.conf(5)."""
+
+REVERSE = ".in-addr.arpa"
+
+Shuffle = Callable[[list[str]], None]
+
+_subnet = lru_cache(maxsize=4_096)(IPv4Network)
+
+
+@frozen
+class Reply:
+    """An answer for the asker."""
+
+    data: bytes
+    is_early: bool = False
+    """Whether the answer has virtual addresses that do not work in the asker yet."""
+
+
+@frozen
+class Relay:
+    """The decision to pass the query to other servers."""
+
+    name_servers: tuple[str, ...]
+    """Empty for the servers of the host."""
+    failure: bytes
+    """The answer if no server gives one."""
+
+
+def asker_at(served: Served, source: str) -> Asker | None:
+    """Return the asker with this IPv4 address; None if the address is in no zone."""
+    if asker := served.askers.get(source):
+        return asker
+    network = _network_of(served, source)
+    return None if network is None else Asker(addresses={network: source}, is_balanced=False)
+
+
+def answer(
+    served: Served, source: str, data: bytes, *, is_tcp: bool, shuffle: Shuffle
+) -> Reply | Relay | None:
+    """Decide what to do with any bytes from the address `source`. None means silence."""
+    asker = asker_at(served, source)
+    if asker is None or len(data) < HEADER_BYTES or _flags(data) & dns.flags.QR:
+        return None
+    if dns.opcode.from_flags(_flags(data)) != dns.opcode.QUERY:
+        return Reply(_bare(data, dns.rcode.NOTIMP))
+    query = _query_of(data)
+    if query is None:
+        return Reply(_bare(data, dns.rcode.FORMERR))
+    if query.edns > 0:
+        return Reply(_response(query, dns.rcode.BADVERS))
+    question = query.question[0]
+    if question.rdclass != IN:
+        return Reply(_response(query, dns.rcode.REFUSED))
+    name = question.name.to_text(omit_final_dot=True).lower()
+    if found := _look_up(served, asker, name):
+        if question.rdtype not in (RdataType.A, RdataType.ANY):
+            return Reply(_response(query))
+        addresses, is_virtual = found
+        shuffled = list(addresses)
+        shuffle(shuffled)
+        return Reply(_with_addresses(query, shuffled, is_tcp), is_virtual and asker.is_waiting)
+    return _answer_other(served, asker, query, name)
+
+
+def _answer_other(
+    served: Served, asker: Asker, query: dns.message.Message, name: str
+) -> Reply | Relay:
+    """Answer for a name that no service or task has."""
+    address = _reversed_address(name)
+    if address and (network := _network_of(served, address)) is not None:
+        pointers = served.zones[network].pointers if network in asker.addresses else {}
+        return Reply(_with_pointer(query, pointers.get(address)))
+    zones = [served.zones.get(network) for network in asker.addresses]
+    if "." not in name or all(zone is not None and zone.internal for zone in zones):
+        return Reply(_response(query, dns.rcode.NXDOMAIN))  # after SERVFAIL, musl waits 5 s
+    return Relay(_addresses_among(asker.name_servers), _response(query, dns.rcode.SERVFAIL))
+
+
+def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], bool] | None:
+    """Return the addresses of a name, and whether they are virtual; None for an unknown name."""
+    for wanted in (f"{name}.{asker.stack.lower()}", name) if asker.stack else (name,):
+        is_known = False
+        for network, own in asker.addresses.items():
+            zone = served.zones.get(network)
+            if zone is None or (found := zone.names.get(wanted)) is None:
+                continue
+            if own in found.selves:
+                return (own,), False
+            if found.virtual and asker.is_balanced:
+                return found.virtual, True
+            if found.tasks:
+                return found.tasks, False
+            is_known = True
+        if is_known:
+            return (), False
+    return None
+
+
+def _network_of(served: Served, address: str) -> str | None:
+    wanted = IPv4Address(address)
+    return next((name for name, x in served.zones.items() if wanted in _subnet(x.subnet)), None)
+
+
+def _reversed_address(name: str) -> str | None:
+    """Return the address that a name in `in-addr.arpa` stands for."""
+    if not name.endswith(REVERSE):
+        return None
+    try:
+        return str(IPv4Address(".".join(reversed(name.removesuffix(REVERSE).split(".")))))
+    except ValueError:
+        return None
+
+
+# --- messages -------------------------------------------------------------------------------------
+
+
+def _flags(data: bytes) -> int:
+    return int.from_bytes(data[2:4])
+
+
+def _query_of(data: bytes) -> dns.message.Message | None:
+    """Return the query; None if it is malformed, signed, or has not exactly one question."""
+    if len(data) > MAX_QUERY_BYTES:
+        return None
+    try:
+        query = dns.message.from_wire(data, ignore_trailing=True)
+    except dns.exception.DNSException:
+        return None
+    return query if len(query.question) == 1 else None
+
+
+def _bare(query: bytes, code: dns.rcode.Rcode) -> bytes:
+    """Return an error that consists of a header, for a query that was not understood."""
+    opcode = dns.opcode.to_flags(dns.opcode.from_flags(_flags(query)))
+    flags = dns.flags.QR | opcode | _flags(query) & dns.flags.RD | code
+    return (query[:2] + flags.to_bytes(2)).ljust(HEADER_BYTES, b"\0")
+
+
+def _response(
+    query: dns.message.Message,
+    code: dns.rcode.Rcode = dns.rcode.NOERROR,
+    records: Sequence[dns.rdata.Rdata] = (),
+    *,
+    is_truncated: bool = False,
+) -> bytes:
+    response = dns.message.make_response(
+        query, recursion_available=True, our_payload=EDNS_BYTES, pad=0
+    )
+    response.set_rcode(code)
+    if code in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+        response.flags |= dns.flags.AA
+    if is_truncated:
+        response.flags |= dns.flags.TC
+    if records:
+        response.answer.append(dns.rrset.from_rdata_list(query.question[0].name, 0, records))
+    return response.to_wire(max_size=TCP_BYTES, want_shuffle=False)
+
+
+def _with_addresses(query: dns.message.Message, addresses: Sequence[str], is_tcp: bool) -> bytes:
+    """Return an answer with as many addresses as fit. musl before 1.2.4 never retries over TCP."""
+    limit = TCP_BYTES if is_tcp else max(PLAIN_BYTES, min(query.payload, EDNS_BYTES))
+    fitting = 1 if len(addresses) == 1 else (limit - len(_response(query))) // RECORD_BYTES
+    records = [A(IN, RdataType.A, address) for address in addresses[:fitting]]
+    return _response(query, records=records, is_truncated=len(addresses) > fitting and not is_tcp)
+
+
+def _with_pointer(query: dns.message.Message, name: str | None) -> bytes:
+    if name is None:
+        return _response(query, dns.rcode.NXDOMAIN)
+    if query.question[0].rdtype not in (RdataType.PTR, RdataType.ANY):
+        return _response(query)
+    try:
+        target = dns.name.Name([*name.encode().split(b"."), b""])
+    except dns.exception.DNSException:  # a service's name may be longer than DNS allows
+        return _response(query, dns.rcode.NXDOMAIN)
+    return _response(query, records=[PTR(IN, RdataType.PTR, target)])
+
+
+# --- other servers --------------------------------------------------------------------------------
+
+
+def is_answer_to(query: bytes, data: bytes) -> bool:
+    """Return whether the bytes are a response with the id and the question of `query`."""
+    try:
+        asked = dns.message.from_wire(query, question_only=True)
+        return asked.is_response(dns.message.from_wire(data, question_only=True))
+    except dns.exception.DNSException:
+        return False
+
+
+def is_failure(response: bytes) -> bool:
+    """Return whether another server might give a better response."""
+    code = dns.rcode.from_flags(_flags(response), 0)
+    return code in (dns.rcode.SERVFAIL, dns.rcode.NOTIMP, dns.rcode.REFUSED)
+
+
+def name_servers_in(resolv_conf: str) -> tuple[str, ...]:
+    """Return the servers that the text of a resolv.conf(5) names."""
+    lines = (line.replace(";", "#").partition("#")[0].split() for line in resolv_conf.splitlines())
+    return _addresses_among([x[1] for x in lines if len(x) > 1 and x[0] == "nameserver"])
+
+
+def _addresses_among(texts: Sequence[str]) -> tuple[str, ...]:
+    return tuple(filter(_is_address, texts))[:MAX_NAME_SERVERS]
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True
