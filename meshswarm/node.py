@@ -39,6 +39,7 @@ from meshswarm.node_settings import (
     cluster_settings_of,
     identity_of,
     membership_of,
+    network_settings_of,
     own_keys,
 )
 from meshswarm.node_start import (
@@ -315,6 +316,7 @@ def _agent(
         data_dir.path / "agent",
         on_roster=on_roster,
         wrapping=wrapping_key(raw(keys.secret)),
+        network=network_settings_of(settings),
     )
 
 

@@ -1,6 +1,9 @@
 """Derive from a node's settings file what its manager and its agent need."""
 
+from attrs import asdict
+
 from meshswarm.agent.devices import offers_of
+from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.cluster.manager_node import Identity
 from meshswarm.cluster.membership import Membership
@@ -84,6 +87,11 @@ def agent_settings_of(settings: Settings) -> AgentSettings:
         files_dir=settings.agent.files_dir,
         beat_ms=settings.liveness.beat_ms,
     )
+
+
+def network_settings_of(settings: Settings) -> NetworkSettings:
+    """Return the settings for the node's network."""
+    return NetworkSettings(**asdict(settings.network))
 
 
 def agent_identity_of(settings: Settings, start: NodeStart, incarnation: int) -> AgentIdentity:

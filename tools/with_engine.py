@@ -1,7 +1,7 @@
 """Run a command while a container engine answers: `python3 tools/with_engine.py COMMAND [ARG ...]`.
 
-An engine that answers already is used and left alone. Otherwise, on Debian as root, `docker.io` and
-`busybox-static` are installed, a daemon is started with its data in a temporary directory, and it
+An engine that answers already is used and left alone. Otherwise, on Debian as root, the missing
+`PACKAGES` are installed, a daemon is started with its data in a temporary directory, and it
 ends with the command; nothing stays behind. Where that is not possible the command runs all the
 same: the tests themselves skip, or fail in CI, and say why.
 """
@@ -20,7 +20,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 USUAL_SOCKET = "/var/run/docker.sock"
-PACKAGES = ("docker.io", "busybox-static")
+PACKAGES = {
+    "dockerd": "docker.io",
+    "busybox": "busybox-static",
+    "nft": "nftables",
+    "conntrack": "conntrack",
+    "musl-gcc": "musl-tools",
+    "wg": "wireguard-tools",
+    "wireguard-go": "wireguard-go",
+}
+"""The programs that tests with engines need, each with its Debian package."""
+
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 PR_SET_PDEATHSIG = 1
@@ -70,13 +80,14 @@ def _obstacle() -> str | None:
         return "DOCKER_HOST names another"
     if os.geteuid() != 0:
         return "that takes root"
-    if shutil.which("dockerd") and shutil.which("busybox"):
+    missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
+    if not missing:
         return None
     if not shutil.which("apt-get"):
-        return f"install {' and '.join(PACKAGES)} (this is no Debian)"
-    print(f"engine: installing {' '.join(PACKAGES)}", file=sys.stderr)
+        return f"install {', '.join(missing)} (this is no Debian)"
+    print(f"engine: installing {' '.join(missing)}", file=sys.stderr)
     quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    for arguments in (["update"], ["install", "--yes", "--no-install-recommends", *PACKAGES]):
+    for arguments in (["update"], ["install", "--yes", "--no-install-recommends", *missing]):
         done = subprocess.run(
             ["apt-get", "-qq", *arguments], env=quiet, stdout=sys.stderr, check=False
         )

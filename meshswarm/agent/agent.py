@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,8 @@ from meshswarm.agent.files_dir import FilesRoot, home_of
 from meshswarm.agent.last_contact import ContactFile
 from meshswarm.agent.lease import Lease
 from meshswarm.agent.logs import serve_logs
+from meshswarm.agent.network.settings import NetworkSettings
+from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.pipe_server import PipeServer
 from meshswarm.agent.probe_runner import ProbeRunner
@@ -61,7 +64,8 @@ class Agent:
     to the agent alone. `runtimes` replaces the runtimes from the settings, for tests;
     `surroundings` replaces the host, for the simulator. `on_roster` is called with this node's role
     and the managers, at first and after each change. `wrapping` encrypts the agent's data keys;
-    without it, the agent saves its state without encryption.
+    without it, the agent saves its state without encryption. Without `network`, tasks reach only
+    those of their own node.
     """
 
     def __init__(
@@ -75,6 +79,7 @@ class Agent:
         surroundings: Surroundings | None = None,
         on_roster: Callable[[Roster], None] | None = None,
         wrapping: DataKey | None = None,
+        network: NetworkSettings | None = None,
     ) -> None:
         host = self._host = surroundings or Surroundings()
         self._lockable: LockableKeys | None = None
@@ -84,12 +89,10 @@ class Agent:
         keys = StateKeys()
         if wrapping is not None:
             keys = self._lockable = LockableKeys(data_dir, wrapping, root)
-        made = runtimes
-        if made is None:
-            made = make_runtimes(settings, identity, data_dir, root, keys)
-        self._runtimes = {runtime.kind: runtime for runtime in made}
-        self._devices = settings.devices
-        self._forbidden = settings.forbid
+        if runtimes is None:
+            runtimes = make_runtimes(settings, identity, data_dir, root, keys)
+        self._runtimes = {runtime.kind: runtime for runtime in runtimes}
+        self._devices, self._forbidden = settings.devices, settings.forbid
         self._endpoint = endpoint
         self._ways = [peer.address for peer in managers if peer.address is not None]
         memory = MemoryFile(data_dir / "state.cbor", identity.cluster_id, identity.node_id, keys)
@@ -97,6 +100,7 @@ class Agent:
         self._disk = host.calls("agent contact", 1)
         earlier_ms = self._contact.load()
         self._lease = Lease(host.boot_ms() if earlier_ms is None else earlier_ms)
+        self._traffic = network and self._traffic_of(network, settings, identity, data_dir)
         self._session = Session(
             endpoint,
             identity,
@@ -109,6 +113,7 @@ class Agent:
             boot_ms=host.boot_ms,
             rng=host.rng,
             on_roster=self._take_roster if on_roster or wrapping else None,
+            follow_routes=self._traffic.stream.follow if self._traffic else None,
         )
         self._on_roster = on_roster
         self._reporter = Reporter(identity.node_id, self._session.propose, host.rng)
@@ -120,12 +125,21 @@ class Agent:
             FileStore(root, self._session.fetch, host.calls),
             host.wall_ms,
             alone_ms=lambda: self._lease.alone_ms(host.boot_ms()),
-            on_record=self._prober.look,
+            on_record=self._look,
             calls=host.calls,
+            traffic=self._traffic,
         )
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
         self._pipes = PipeServer(endpoint, self._runtime_of)
+
+    def _traffic_of(
+        self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
+    ) -> Traffic:
+        engine = settings.docker_host or os.environ.get("DOCKER_HOST", "")
+        return Traffic(
+            network, me.node_id, data_dir, engine, lambda: self._session.describe_again()
+        )
 
     @property
     def records(self) -> Mapping[TaskId, TaskRecord]:
@@ -153,6 +167,8 @@ class Agent:
             "agent prober": self._prober.run,
             "agent lock": self._follow_lock,
         }
+        if self._traffic is not None:
+            parts["agent network"] = self._traffic.run
         async with asyncio.TaskGroup() as group:
             for name, work in parts.items():
                 group.create_task(keep_up(name, work, fatal=(Conflict,)), name=name)
@@ -218,6 +234,13 @@ class Agent:
                 await self._supervisor.end_all()
         except TimeoutError:
             log.warning("%d tasks do not stop, and are left alone", len(self.records))
+        if self._traffic is not None:
+            await self._traffic.leave()
+
+    def _look(self, record: TaskRecord) -> None:
+        self._prober.look(record)
+        if self._traffic is not None:
+            self._traffic.look(record)
 
     def _told(self, change: AssignmentChange) -> None:
         self._supervisor.told(change)
@@ -229,6 +252,8 @@ class Agent:
         ways = [await self._endpoint.resolved(way, RESOLVE_TIMEOUT_S) for way in self._ways]
         found = [way for way in ways if way is not None]
         facts = await self._host.describe(self._runtimes.values(), self._devices, found)
+        if self._traffic is not None:
+            facts = evolve(facts, wire=await self._traffic.wire(facts.addresses))
         return evolve(facts, forbidden=self._forbidden)
 
     def _runtime_of(self, task_id: TaskId) -> Runtime | None:

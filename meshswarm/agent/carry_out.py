@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 from meshswarm.agent import last_line
 from meshswarm.agent.files import FileStore
+from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.task_record import (
@@ -38,7 +39,13 @@ _FAULTS: dict[type[Step], Reason] = {
 class StepRunner:
     """Carries out steps, and returns their failures as values."""
 
-    def __init__(self, runtimes: Mapping[RuntimeKind, Runtime], files: FileStore) -> None:
+    def __init__(
+        self,
+        runtimes: Mapping[RuntimeKind, Runtime],
+        files: FileStore,
+        traffic: Traffic | None = None,
+    ) -> None:
+        self._traffic = traffic
         self._runtimes = runtimes
         self._files = files
 
@@ -56,11 +63,11 @@ class StepRunner:
                 case Place(assignment=assignment):
                     await self._place(runtime, assignment)
                 case Prepare(assignment=assignment):
-                    await runtime.prepare(assignment)
+                    await self._prepare(runtime, assignment)
                 case Start():
-                    await runtime.start(record.task_id)
+                    await self._start(runtime, record)
                 case Stop(kill=kill):
-                    await runtime.stop(record.task_id, kill=kill)
+                    await self._stop(runtime, record, kill=kill)
                 case Remove():
                     await runtime.remove(record.task_id)
         except RuntimeFailure as failure:
@@ -70,6 +77,23 @@ class StepRunner:
             return Failure(reason=_FAULTS[type(step)], message=in_words(error))
         # Not the call's own result, since the runtime may have seen something newer meanwhile.
         return runtime.board.look(record.task_id)
+
+    async def _prepare(self, runtime: Runtime, assignment: Assignment) -> None:
+        if self._traffic is None:
+            await runtime.prepare(assignment)
+        else:
+            await runtime.prepare(await self._traffic.attach(assignment))
+            await self._traffic.settle(assignment)
+
+    async def _start(self, runtime: Runtime, record: TaskRecord) -> None:
+        await runtime.start(record.task_id)
+        if self._traffic is not None:
+            await self._traffic.settle(record.assignment)
+
+    async def _stop(self, runtime: Runtime, record: TaskRecord, *, kill: bool) -> None:
+        if self._traffic is not None and not kill:
+            await self._traffic.drain(record.assignment)
+        await runtime.stop(record.task_id, kill=kill)
 
     async def _place(self, runtime: Runtime, assignment: Assignment) -> None:
         """Put the task's files in place. If they changed for a running task, send it the reload

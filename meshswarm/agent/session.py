@@ -9,7 +9,8 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 
 from attrs import evolve
@@ -83,6 +84,7 @@ class Session:
         boot_ms: Callable[[], int] = boot_ms,
         rng: random.Random | None = None,
         on_roster: Callable[[Roster], None] | None = None,
+        follow_routes: Callable[[Link], Coroutine[None, None, None]] | None = None,
     ) -> None:
         assert managers, "an agent needs a manager to speak to"
         self._endpoint = endpoint
@@ -90,6 +92,8 @@ class Session:
         self._beat_s = settings.beat_ms / 1_000
         self._managers = manager_choice.in_order(managers, identity.node_id)
         self._on_roster = on_roster
+        self._follow_routes = follow_routes
+        self._is_outdated = asyncio.Event()
         self._roster: Roster | None = None
         self._group: asyncio.TaskGroup | None = None
         self._describe = describe
@@ -300,18 +304,22 @@ class Session:
             log.info("session manager=%s open", manager.name)
             self._serving = link
             self._beats = evolve(self._beats, answered_s=loop.time())
-            rosters = None
-            if self._on_roster is not None and self._group is not None:
-                rosters = self._group.create_task(
-                    self._follow_rosters(link), name="session rosters"
-                )
+            streams = {
+                "session rosters": self._follow_rosters if self._on_roster else None,
+                "session routes": self._follow_routes,
+            }
+            beside = [
+                self._group.create_task(follow(link), name=name)
+                for name, follow in streams.items()
+                if follow is not None and self._group is not None
+            ]
             try:
                 yield await _change_of(first)
                 async for chunk in self._chunks(manager, chunks):
                     yield await _change_of(chunk)  # not within a time limit: it would be lost
             finally:
-                if rosters is not None:
-                    rosters.cancel()
+                for task in beside:
+                    task.cancel()
 
     async def _chunks(self, manager: Peer, chunks: AsyncIterator[Chunk]) -> AsyncIterator[Chunk]:
         """Yield the manager's messages; raise `Unavailable` when it falls silent."""
@@ -363,10 +371,18 @@ class Session:
 
     # --- who we are -------------------------------------------------------------------------------
 
+    def describe_again(self) -> None:
+        """Register the host's description soon, even if it has not changed."""
+        self._is_outdated.set()
+
     async def _keep_described(self) -> None:
         """Register again whenever the description of the host has changed."""
         while True:
-            await asyncio.sleep(DESCRIBE_INTERVAL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(DESCRIBE_INTERVAL_S):
+                    await self._is_outdated.wait()
+                    self._is_outdated.clear()
+                    self._description = None
             description = await self._describe()
             if description == self._description or self._serving is None:
                 continue

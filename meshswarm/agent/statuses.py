@@ -21,10 +21,17 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         runtime_id=held.runtime_id,
         health=health,
         started_at_ms=held.started_at_ms,
-        published=held.published,
+        published=_published(record, held),
         has_unnamed_volumes=held.has_unnamed_volumes,
     )
     return since(record.status, status, now_ms)
+
+
+def _published(record: TaskRecord, held: Held) -> tuple[str, ...]:
+    """Return the ports that every node publishes for the task, then those of its runtime."""
+    ports = record.assignment.spec.ports if record.assignment else ()
+    shared = (port.shown for port in ports if port.is_ingress)
+    return tuple(dict.fromkeys((*shared, *held.published)))
 
 
 def _warning(record: TaskRecord, held: Held) -> str:

@@ -20,6 +20,7 @@ from attrs import Factory, define, evolve
 from meshswarm.agent import assignment_batches, last_line, plan, statuses
 from meshswarm.agent.carry_out import StepRunner, kind_of
 from meshswarm.agent.files import FileStore
+from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words, keep_up
 from meshswarm.agent.records_by_slot import Slots
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -96,12 +97,13 @@ class Supervisor:
         alone_ms: Callable[[], int] = lambda: 0,
         on_record: Callable[[TaskRecord], None] = lambda record: None,
         calls: Callable[[str, int], Calls] = Calls,
+        traffic: Traffic | None = None,
     ) -> None:
         self._runtimes = runtimes
         self._memory = memory
         self._say = say
         self._files = files
-        self._performer = StepRunner(runtimes, files)
+        self._performer = StepRunner(runtimes, files, traffic)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
         self._on_record = on_record

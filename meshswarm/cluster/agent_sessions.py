@@ -20,6 +20,7 @@ from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.heartbeat_vouching import HeartbeatVouching
 from meshswarm.cluster.last_heard import HeardReport, LastHeard
 from meshswarm.cluster.proposals import Proposals
+from meshswarm.cluster.route_feed import RouteFeed
 from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
@@ -98,6 +99,7 @@ class AgentSessions:
         self._askers: dict[NodeId, Peer] = {}
         """The managers that get the next report, at most `ANSWER_S` from now."""
         self._asked_at = -ASK_AGAIN_S
+        self._routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
@@ -126,6 +128,12 @@ class AgentSessions:
         return self._endpoint.accepted(node_id) if peer is not None else None
 
     async def run(self) -> None:
+        """Serve routes to agents, and report to the other managers, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._routes.run(), name="routes")
+            await self._keep_reporting()
+
+    async def _keep_reporting(self) -> None:
         """Report to the other managers whom this one has heard, once in each heartbeat interval."""
         while True:
             self._heard.forget(self._driver.hub.view.nodes.keys() | self._serving.keys())

@@ -51,6 +51,11 @@ class Port:
         return is_open and self.published > 0 and self.protocol is not Protocol.SCTP
 
     @property
+    def shown(self) -> str:
+        """Return the port as a task's status lists it."""
+        return f"{self.host_ip or '0.0.0.0'}:{self.published}->{self.inside}"
+
+    @property
     def inside(self) -> str:
         """Return the task's own port as `TARGET/PROTOCOL`."""
         return f"{self.target}/{self.protocol.value}"

@@ -6,7 +6,7 @@ from enum import Enum
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.network import Port
+from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
@@ -55,6 +55,8 @@ class Endpoint:
     """The published ports of the task's own revision."""
     host_ports: Mapping[str, int] = Factory(dict)
     """For each `TARGET/PROTOCOL`, the port of the node that leads to this task alone."""
+    node_ports: tuple[tuple[int, Protocol], ...] = ()
+    """The fixed ports of the node that the task takes for itself, also before it runs."""
     is_process: bool = False
     name_servers: tuple[str, ...] = ()
     """The task's own servers for names outside the cluster (Compose `dns`)."""
@@ -94,6 +96,8 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
     if standing is Standing.ENDED:
         return None
     servers = spec.options.get("dns")
+    fixed = tuple((taken, port.protocol) for port in spec.ports if (taken := spec.host_port(port)))
+    shared = {port.shown for port in spec.ports if (port.published, port.protocol) not in fixed}
     return Endpoint(
         task_id=task.id,
         service_id=task.service_id,
@@ -102,7 +106,8 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         standing=standing,
         addresses=task.addresses,
         ports=spec.ports,
-        host_ports=_host_ports(task.status.published),
+        host_ports=_host_ports(text for text in task.status.published if text not in shared),
+        node_ports=fixed,
         is_process=spec.runtime is RuntimeKind.PROCESS,
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
     )

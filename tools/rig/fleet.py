@@ -77,6 +77,9 @@ class Fleet:
         """Start the host: its engine, which gets the image if it lacks it, and its node."""
         engine = self.engines[host]
         engine.boot()
+        # As on real hosts, which are less kind to forwarded packets than a new namespace.
+        self.rig.run(host, "iptables", "-w", "-P", "FORWARD", "DROP")
+        self.rig.run(host, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter")
         api = docker.APIClient(base_url=engine.url, version="auto")
         try:
             if not api.images() and (obstacle := put_image(api)):
@@ -90,8 +93,8 @@ class Fleet:
         self.engines[host].crash()
         self._nodes.pop(host, None)
 
-    def start_node(self, host: str) -> None:
-        """Start the host's node; does not wait for it."""
+    def start_node(self, host: str, **variables: str) -> None:
+        """Start the host's node, with further variables; does not wait for it."""
         command = [sys.executable, "-m", "meshswarm", "node", "start"]
         own = {"MESHSWARM_AGENT_DOCKER_HOST": self.engines[host].url}
         with (self.folder / f"{host}.log").open("ab") as log:
@@ -99,7 +102,7 @@ class Fleet:
                 host,
                 [*command, "--config", str(self.folder / f"{host}.toml")],
                 log,
-                environment=self._environment | own,
+                environment=self._environment | own | variables,
             )
 
     def stop_node(self, host: str) -> int:

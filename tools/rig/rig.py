@@ -152,6 +152,10 @@ class Rig:
         self._await_arrival(host, process)
         return process
 
+    def run(self, host: str, *command: str) -> str:
+        """Run the command on that host to its end, and return its output."""
+        return _run("nsenter", f"--net={NAMESPACES / self.namespace(host)}", *command)
+
     def _await_arrival(self, host: str, process: "subprocess.Popen[bytes]") -> None:
         """Return once the process is on its host: from then on whatever cleans up will find it."""
         deadline = time.monotonic() + GONE_S
@@ -363,7 +367,8 @@ def _set_namespace(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), "cannot change the network namespace")
 
 
-def _run(*command: str) -> None:
+def _run(*command: str) -> str:
     done = subprocess.run(command, check=False, capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
+    return done.stdout

@@ -24,6 +24,7 @@ from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.service import HealthCheck, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.network.attachment import SPANS
 from meshswarm.store.assignments import Assignment
 
 PREFIX = "io.meshswarm."
@@ -88,8 +89,10 @@ def own_labels(cluster_id: ClusterId, node_id: NodeId) -> dict[str, str]:
 
 def aliases_of(assignment: Assignment, use: NetworkUse) -> list[str]:
     """Return the container's names in a network: those that Compose gives it, and the service's
-    full name."""
+    full name. In a network across hosts they would hide the tasks on other hosts."""
     task = assignment.task
+    if SPANS in use.endpoint:
+        return []
     names = [*use.aliases, task.service_name]
     if task.stack is not None:
         key = task.service_name.removeprefix(f"{task.stack}_")

@@ -16,6 +16,7 @@ from meshswarm.agent.runtimes.docker.labels import differences_of as label_diffe
 from meshswarm.agent.runtimes.interface import Place
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import NetworkUse
+from meshswarm.network.attachment import SPANS
 
 ENGINES_OWN = "com.docker.network.enable_ip"
 """The prefix of options that newer engines set by themselves."""
@@ -53,7 +54,12 @@ def is_adoptable(use: NetworkUse, network: Json | None, stack: str | None) -> bo
     The default names of a stack's networks are not meant: after `docker compose up` such a network
     has containers with the same names as ours.
     """
-    if network is None or is_made_by_node(network) or use.name in PREDEFINED:
+    if (
+        network is None
+        or is_made_by_node(network)
+        or use.name in PREDEFINED
+        or SPANS in use.endpoint
+    ):
         return False
     return stack is None or not use.name.startswith(f"{stack}_")
 

@@ -1,0 +1,157 @@
+"""Keep the rules for virtual addresses in the network namespaces of containers. All calls block."""
+
+import logging
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import frozen
+
+from meshswarm.agent.network import programs
+from meshswarm.agent.network.nftables import Nftables
+from meshswarm.ids import TaskId
+from meshswarm.network import rules
+from meshswarm.network.outlook import Inside, Outlook
+
+log = logging.getLogger(__name__)
+
+_OUTSIDE = ("192.0.2.1", 9)
+"""An address that only a default route leads to (RFC 5737). Nothing is sent to it."""
+
+
+@frozen(kw_only=True)
+class Container:
+    """A container that has started."""
+
+    id: str = ""
+    """Empty while the containers of `pre_start` run in its place."""
+    address: str = ""
+    started_at_ms: int | None = None
+
+
+class Namespace:
+    """The network namespace of a process. Raises `OSError` unless it has this address."""
+
+    def __init__(self, pid: int, address: str) -> None:
+        self._pid = pid
+        self._loaded = rules.Balancing(targets={})
+        self.descriptor = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
+        try:
+            if os.path.samestat(os.stat(self.descriptor), os.stat("/proc/thread-self/ns/net")):
+                raise OSError("it is the host's own namespace")
+            self.address, self._nftables = programs.inside(
+                self.descriptor, lambda: (_answering_address(address), Nftables())
+            )
+        except OSError:
+            os.close(self.descriptor)
+            raise
+
+    def load(self, balancing: rules.Balancing) -> None:
+        """Replace the rules if they differ. Raises `OSError`."""
+        if balancing == self._loaded:
+            return
+        self._nftables.run(rules.container_rules(balancing))
+        gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
+        if gone and self._uses_udp():
+            programs.inside(self.descriptor, lambda: programs.forget_flows(gone))
+
+    def _uses_udp(self) -> bool:
+        """Return whether there is a UDP socket besides that of the engine's resolver."""
+        count = 0
+        for table in ("udp", "udp6"):
+            with suppress(OSError):  # the container has ended, or the kernel has no IPv6
+                count += Path(f"/proc/{self._pid}/net/{table}").read_text().count("\n") - 1
+        return count > 1
+
+    def close(self) -> None:
+        """Let go of the namespace. The rules stay."""
+        self._nftables.close()
+        os.close(self.descriptor)
+
+
+class Containers:
+    """The namespaces of this node's containers."""
+
+    def __init__(self) -> None:
+        self._known: dict[TaskId, Container] = {}
+        self._open: dict[TaskId, Namespace] = {}
+
+    def follow(self, containers: Mapping[TaskId, Container]) -> dict[TaskId, Inside]:
+        """Open the namespaces of new containers, and close those of ended ones."""
+        for task_id in [one for one in self._open if containers.get(one) != self._known.get(one)]:
+            self._open.pop(task_id).close()
+        for task_id, container in containers.items():
+            if self._known.get(task_id) != container and (found := _namespace_of(container)):
+                self._open[task_id] = found
+        self._known = dict(containers)
+        return {
+            task_id: Inside(
+                address=self._open.get(task_id, container).address,
+                is_balanced=task_id in self._open,
+            )
+            for task_id, container in containers.items()
+        }
+
+    def load(self, outlook: Outlook) -> None:
+        """Update the rules in all containers. Raises the last `OSError` after trying all."""
+        alike: dict[frozenset[str], rules.Balancing] = {}
+        failure: OSError | None = None
+        for task in outlook.own:
+            if task.addresses and (namespace := self._open.get(task.task_id)):
+                networks = frozenset(task.addresses)
+                if networks not in alike:
+                    alike[networks] = rules.balancing_of(outlook, networks)
+                try:
+                    namespace.load(alike[networks])
+                except OSError as error:
+                    failure = error
+        if failure is not None:
+            raise failure
+
+    def borrow(self, task_id: TaskId) -> int | None:
+        """Return a new descriptor of the task's namespace, which the caller closes."""
+        return os.dup(self._open[task_id].descriptor) if task_id in self._open else None
+
+
+def _tasks_of(balancing: rules.Balancing) -> set[str]:
+    return {address for tasks in balancing.targets.values() for address in tasks}
+
+
+def _namespace_of(container: Container) -> Namespace | None:
+    """Return the container's namespace; None if it has ended, or has a kernel of its own."""
+    for pid in _processes_of(container.id) if container.id and container.address else ():
+        try:
+            return Namespace(pid, container.address)
+        except OSError as error:
+            log.info("cannot enter pid=%d of container=%.12s: %s", pid, container.id, error)
+    return None
+
+
+def _processes_of(container_id: str) -> Iterator[int]:
+    """Yield a container's processes, the oldest first.
+
+    They are found by their control group. The number that an engine reports is wrong if the engine
+    has a PID namespace of its own.
+    """
+    wanted = container_id.encode()
+    for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
+        try:
+            with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
+                groups = file.read(4_096)
+        except OSError:
+            continue  # the process has ended
+        if wanted in groups:
+            yield pid
+
+
+def _answering_address(own: str) -> str:
+    """Return this namespace's address on its default route; empty if it has no such route.
+
+    :raises OSError: if the namespace lacks the address `own`.
+    """
+    with socket.socket(type=socket.SOCK_DGRAM) as trial:
+        trial.bind((own, 0))
+    with socket.socket(type=socket.SOCK_DGRAM) as trial:
+        return "" if trial.connect_ex(_OUTSIDE) else str(trial.getsockname()[0])

@@ -1,0 +1,147 @@
+"""Make one pass over this host's network: devices, rules, names and ports.
+
+The pass changes nothing on a host until the cluster has a network or a published port.
+"""
+
+import logging
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.agent.network import links, programs
+from meshswarm.agent.network.containers import Container
+from meshswarm.agent.network.kernel import Kernel
+from meshswarm.agent.network.netserver_client import Netserver
+from meshswarm.agent.network.settings import NetworkSettings
+from meshswarm.agent.network.survey import Survey
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.network import Wire
+from meshswarm.network import open_requests
+from meshswarm.network.devices import WIRE
+from meshswarm.network.endpoints import Endpoint
+from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
+from meshswarm.network.outlook import Inside, Outlook
+from meshswarm.network.served import Served
+from meshswarm.network.zones import askers_of, zone_of
+
+log = logging.getLogger(__name__)
+
+
+class HostNetwork:
+    """The kernel and the netserver of one node. All blocking work is done in threads."""
+
+    def __init__(
+        self, settings: NetworkSettings, node_id: NodeId, data_dir: Path, engine: str
+    ) -> None:
+        key_file = data_dir / "wireguard.key"
+        self._settings = settings
+        self._survey = Survey(settings, node_id, key_file, engine)
+        self._kernel = Kernel(node_id, key_file)
+        self._netserver = Netserver(data_dir)
+        self._thread = Calls("network", 1)
+        self._looks = Calls("network-look", 2)
+        self._ingresses: Sequence[Ingress] = ()
+        self._served = Served()
+        self._taken: Mapping[PortKey, str] = {}
+        self._held: set[PortKey] = set()
+        self._failure = ""
+        self.is_connected = False
+        """Whether this node has devices and rules in the kernel."""
+
+    async def wire(self, addresses: Sequence[str]) -> Wire:
+        """Return the wire of this host, which reaches other nodes from these addresses."""
+        return await self._thread.run(self._survey.wire, addresses)
+
+    async def apply(
+        self, outlook: Outlook, containers: Mapping[TaskId, Container], *, is_doubted: bool = False
+    ) -> Outlook:
+        """Put the routes in force, and return the outlook with what is known of the containers.
+
+        With `is_doubted`, also repair what other programs have changed.
+        """
+        outlook = await self._thread.finish(self._connect, outlook, containers, is_doubted)
+        await self.keep_serving()
+        if self.is_connected:
+            # A port that another program has on this host, such as sshd, stays with that program.
+            free = [one for one in self._ingresses if (one.port, one.protocol) not in self._taken]
+            await self._thread.finish(self._kernel.publish, outlook, free)
+        return outlook
+
+    def _connect(
+        self, outlook: Outlook, containers: Mapping[TaskId, Container], is_doubted: bool
+    ) -> Outlook:
+        is_wired = outlook.me.number > 0 and self._survey.owns_host
+        insides = {task_id: Inside(address=one.address) for task_id, one in containers.items()}
+        insides |= self._kernel.containers.follow(containers if is_wired else {})
+        outlook = evolve(outlook, containers=insides)
+        self._ingresses = ingresses_of(outlook)
+        self.is_connected = is_wired and bool(outlook.routes.networks or self._ingresses)
+        if is_doubted:
+            self._kernel.doubt()
+        if self.is_connected:
+            self._kernel.connect(outlook)
+        elif self._survey.owns_host and (self._kernel.problems or WIRE in links.present()):
+            self._kernel.clear()
+        served = Served(
+            zones={network.name: zone_of(outlook, network) for network in outlook.networks},
+            askers=askers_of(outlook),
+            forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
+            shares_ports=outlook.me.wire.is_loopback,
+        )
+        if served != self._served:
+            self._served = served
+        return outlook
+
+    async def keep_serving(self) -> bool:
+        """Start the netserver if it has ended. Return whether it has gained or lost ports."""
+        before = self._taken
+        try:
+            self._taken, self._failure = await self._netserver.serve(self._served), ""
+        except OSError as error:
+            if not self._failure:
+                log.warning("the netserver does not work: %s", error)
+            self._failure = f"its process for names and ports does not work: {error}"
+            # Nobody has checked whether new ports are free.
+            keys = ((one.port, one.protocol) for one in self._served.forwards)
+            self._taken = {key: "" for key in keys if key not in self._held}
+        else:
+            keys = ((one.port, one.protocol) for one in self._served.forwards)
+            self._held = {key for key in keys if key not in self._taken}
+        return before != self._taken
+
+    def problems(self) -> Iterator[str]:
+        """Yield a sentence for each thing that does not work on this host."""
+        yield from list(self._kernel.problems.values())
+        if self._failure:
+            yield self._failure
+            return
+        owners = {(one.port, one.protocol): one.service for one in self._ingresses}
+        for (port, protocol), reason in self._taken.items():
+            yield (
+                f"it cannot listen on port {port}/{protocol.value} for "
+                f"{owners.get((port, protocol), 'names')} ({reason}): "
+                f"`ss -lnp --{protocol.value} sport = {port}` shows who has the port"
+            )
+
+    async def open_requests(self, task: Endpoint) -> int:
+        """Return how many requests a task of this node is answering. Raises `OSError`."""
+        namespace = await self._thread.run(self._kernel.containers.borrow, task.task_id)
+        return await self._looks.run(self._count_requests, task, namespace)
+
+    def _count_requests(self, task: Endpoint, namespace: int | None) -> int:
+        listing, oldest_ms = partial(programs.run, *open_requests.COMMAND), self._settings.drain_ms
+        if namespace is None:
+            return open_requests.open_requests(listing(), task.host_ports.values(), oldest_ms)
+        try:
+            return open_requests.open_requests(programs.inside(namespace, listing), None, oldest_ms)
+        finally:
+            os.close(namespace)
+
+    async def close(self) -> None:
+        """Close all descriptors. Devices, rules and the netserver stay."""
+        await self._thread.finish(self._kernel.close)
+        await self._thread.finish(self._survey.close)

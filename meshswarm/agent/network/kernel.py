@@ -1,0 +1,114 @@
+"""Bring the kernel in line with the routes. Every step may be repeated.
+
+All calls block, and are made one at a time. A step that fails does not keep the others from
+running: it is noted in `problems`, and tried again with the next pass.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from meshswarm.agent.network import firewall, programs
+from meshswarm.agent.network.containers import Containers
+from meshswarm.agent.network.links import Links
+from meshswarm.agent.network.nftables import Nftables
+from meshswarm.ids import NodeId
+from meshswarm.model.network import Protocol
+from meshswarm.network import rules
+from meshswarm.network.devices import MARK, MARK_MASK
+from meshswarm.network.ingress import Ingress
+from meshswarm.network.outlook import Outlook
+
+log = logging.getLogger(__name__)
+
+_ENGINE_TABLE = "ip docker-bridges"
+"""The table of an engine that runs with `--firewall-backend=nftables`."""
+
+
+class Kernel:
+    """This node's devices and rules. They stay when the node stops."""
+
+    def __init__(self, node_id: NodeId, key_file: Path) -> None:
+        self.containers = Containers()
+        self.problems: dict[str, str] = {}
+        """A sentence for each step that failed when it last ran."""
+        self._links = Links(node_id, key_file)
+        self._nftables: Nftables | None = None
+        self._loaded = ""
+        self._udp_targets: set[str] = set()
+        self._is_checked = False
+
+    def doubt(self) -> None:
+        """Let the next pass compare everything with the kernel. A firewall that reloads deletes our
+        rules, and a network manager may delete our routes."""
+        self._is_checked = False
+        self._links.doubt()
+
+    def connect(self, outlook: Outlook) -> None:
+        """Update the devices, and the rules in containers."""
+        with self._step("set up its network devices"):
+            self._links.keep(outlook)
+        with self._step("load the rules of its containers"):
+            self.containers.load(outlook)
+
+    def publish(self, outlook: Outlook, ingresses: Sequence[Ingress]) -> None:
+        """Update the rules of the host."""
+        with self._step("load its nftables rules"):
+            text = rules.host_rules(outlook, ingresses)
+            if text != self._loaded or not (self._is_checked or self._has_table(rules.TABLE)):
+                self._run(text)
+                self._loaded = text
+        with self._step("move UDP flows away from tasks that stop"):
+            self._forget_flows([one for one in ingresses if one.protocol is Protocol.UDP])
+        if not self._is_checked:
+            with self._step("let published ports pass its firewall"):
+                firewall.admit()
+                self._check_engine()
+            self._is_checked = True
+
+    def clear(self) -> None:
+        """Remove all that this node has put into the host's kernel."""
+        self.problems, self._loaded, self._is_checked = {}, "", False
+        with self._step("remove its network devices and rules"):
+            self._links.remove()
+            self._run(rules.REMOVAL)
+            firewall.withdraw()
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        self.containers.follow({})
+        if self._nftables is not None:
+            self._nftables.close()
+            self._nftables = None
+
+    def _forget_flows(self, ports: Sequence[Ingress]) -> None:
+        targets = {address for one in ports for address, _ in (*one.targets, *one.arriving)}
+        programs.forget_flows(self._udp_targets - targets)
+        self._udp_targets = targets
+        if ports and not programs.find("conntrack"):
+            raise OSError("install conntrack (`apt install conntrack`)")
+
+    def _check_engine(self) -> None:
+        is_strict = self._has_table(_ENGINE_TABLE)
+        if is_strict and f"{MARK:x}" not in self._run(f"list table {_ENGINE_TABLE}"):
+            raise OSError(f"start dockerd with --bridge-accept-fwmark={MARK:#x}/{MARK_MASK:#x}")
+
+    def _has_table(self, name: str) -> bool:
+        return f"table {name}" in self._run("list tables").splitlines()
+
+    def _run(self, commands: str) -> str:
+        self._nftables = self._nftables or Nftables()
+        return self._nftables.run(commands)
+
+    @contextmanager
+    def _step(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            problem = f"it cannot {what}: {error}"
+            if self.problems.get(what) != problem:
+                log.warning("%s", problem)
+            self.problems[what] = problem
+        else:
+            self.problems.pop(what, None)

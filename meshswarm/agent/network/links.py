@@ -1,0 +1,130 @@
+"""Keep the host's VXLAN devices, WireGuard device and routing rules as planned. All calls block."""
+
+import socket
+from pathlib import Path
+
+from meshswarm.agent.network import programs
+from meshswarm.ids import NodeId
+from meshswarm.model.addresses import NODES, mac_of, node_address, tunnel_address
+from meshswarm.network import devices
+from meshswarm.network.devices import BY_MARK, FROM_WIRE, MARK, WIRE, Vxlan
+from meshswarm.network.outlook import Outlook
+
+_SETTINGS = Path("/proc/sys/net/ipv4")
+_UNREACHABLE = 1 << 3
+"""The bit of ICMP's "destination unreachable" in `icmp_ratemask`."""
+
+_FROM_WIRE = f"pref {FROM_WIRE} iif {WIRE} lookup main"
+
+
+def present() -> dict[str, int]:
+    """Return the index of each of the host's devices, by name."""
+    return {name: index for index, name in socket.if_nameindex()}
+
+
+class Links:
+    """Changes only what differs from the last call. `key_file` has the WireGuard key."""
+
+    def __init__(self, node_id: NodeId, key_file: Path) -> None:
+        self._tunnel, self._key_file = devices.tunnel_of(node_id), key_file
+        self._made: dict[str, tuple[Vxlan, int | None]] = {}
+        """Each device as it was written, with the index of its bridge."""
+        self._routed: object = None
+        self._tunnelled: str | None = None
+
+    def doubt(self) -> None:
+        """Let the next call compare everything with the kernel: others may have changed it."""
+        self._made, self._routed = {}, None
+
+    def keep(self, outlook: Outlook) -> None:
+        """Create, change and delete devices. A segment waits for its bridge. Raises `OSError`."""
+        there = present()
+        wanted = [one for one in devices.vxlans_of(outlook) if one.bridge in {"", *there}]
+        spare = set(filter(devices.is_vxlan, there)) - {one.name for one in wanted}
+        for device in wanted:
+            self._keep_vxlan(device, there)
+        routed = (outlook.me, outlook.peers)
+        if routed != self._routed or WIRE not in there:
+            _route(outlook)
+            self._keep_tunnel(outlook, exists=self._tunnel in there)
+            self._routed = routed
+        programs.batch("ip", (f"link del {name}" for name in sorted(spare)))
+
+    def _keep_vxlan(self, device: Vxlan, there: dict[str, int]) -> None:
+        made, bridge = self._made.pop(device.name, (None, None))
+        exists = device.name in there
+        if made and exists and (made.mtu, bridge) == (device.mtu, there.get(device.bridge)):
+            entries = made.entries
+        else:
+            programs.batch("ip", devices.link_commands(device, exists=exists))
+            entries = _entries_of(device)
+        programs.batch("bridge", devices.entry_commands(device, entries))
+        self._made[device.name] = device, there.get(device.bridge)
+
+    def _keep_tunnel(self, outlook: Outlook, *, exists: bool) -> None:
+        me, name = outlook.me, self._tunnel
+        if not me.wire.public_key:
+            programs.batch("ip", [f"link del {name}"] if exists else [])
+            return
+        programs.batch("ip", [] if exists else [f"link add {name} type wireguard"])
+        peers = devices.tunnel_peers(outlook)
+        if peers != self._tunnelled or not exists:
+            key = self._key_file.read_text().strip()
+            own = f"[Interface]\nPrivateKey = {key}\nListenPort = {devices.TUNNEL_PORT}\n"
+            programs.run("wg", "syncconf", name, "/dev/stdin", text=own + peers)
+            self._tunnelled = peers
+        _address(name, tunnel_address(me.wire.pool, me.number))
+        programs.batch("ip", [f"link set {name} mtu {me.wire.mtu + devices.VXLAN_BYTES} up"])
+
+    def remove(self) -> None:
+        """Delete our devices and routing rules. Raises `OSError`."""
+        self.doubt()
+        ruled, has_first = _rules()
+        ours = [name for name in present() if devices.is_vxlan(name) or name == self._tunnel]
+        commands = [*devices.return_commands("", (), ruled), *(f"link del {one}" for one in ours)]
+        programs.batch("ip", [*commands, *([f"rule del {_FROM_WIRE}"] if has_first else [])])
+
+
+def _entries_of(device: Vxlan) -> frozenset[devices.Entry]:
+    """Return our forwarding entries of a device. The kernel's own are permanent, without a host."""
+    rows = programs.listed("bridge", "fdb", "show", "dev", device.name)
+    ours = (row for row in rows if "dst" in row or row.get("state") == "static")
+    return frozenset((row["mac"], row.get("dst", "")) for row in ours)
+
+
+def _route(outlook: Outlook) -> None:
+    """Give the wire its addresses, and a way back to each other node."""
+    pool = outlook.me.wire.pool
+    _address(WIRE, node_address(pool, outlook.me.number), has_mac=True)
+    ruled, has_first = _rules()
+    numbers = [peer.number for peer in outlook.peers.values()]
+    first = [] if has_first else [f"rule add {_FROM_WIRE}"]
+    programs.batch("ip", [*first, *devices.return_commands(pool, numbers, ruled)])
+    _set("ip_forward", 1)
+    _set(f"conf/{WIRE}/src_valid_mark", 1)  # for a strict `rp_filter`
+    # A container must learn at once that a resolver is down, or it waits for seconds.
+    _set("icmp_ratemask", int((_SETTINGS / "icmp_ratemask").read_text()) & ~_UNREACHABLE)
+
+
+def _address(name: str, address: str, *, has_mac: bool = False) -> None:
+    """Make this the device's only IPv4 address."""
+    (device,) = programs.listed("ip", "address", "show", "dev", name)
+    had = {one["local"] for one in device.get("addr_info", ()) if one.get("family") == "inet"}
+    commands = [f"address del {other}/24 dev {name}" for other in had - {address}]
+    if has_mac and device.get("address") != mac_of(address):
+        commands.append(f"link set {name} address {mac_of(address)}")
+    if address not in had:
+        commands.append(f"address add {address}/24 dev {name}")
+    programs.batch("ip", commands)
+
+
+def _rules() -> tuple[set[int], bool]:
+    """Return the numbers of the nodes with a routing rule, and whether the wire has its rule."""
+    rows = programs.listed("ip", "rule", "show")
+    marks = {int(row.get("fwmark", "0"), 0) - MARK for row in rows if row["priority"] == BY_MARK}
+    return marks & set(NODES), any(row.get("iif") == WIRE for row in rows)
+
+
+def _set(name: str, value: int) -> None:
+    if int((_SETTINGS / name).read_text()) != value:
+        (_SETTINGS / name).write_text(str(value))

@@ -1,0 +1,82 @@
+"""Run the host's network programs, also in other network namespaces. All calls block."""
+
+import ctypes
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+TIMEOUT_S = 20.0
+_CLONE_NEWNET = 0x40000000
+
+
+def find(program: str) -> str | None:
+    """Return the path of a program; None if it is not installed."""
+    return shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
+
+
+def run(program: str, *arguments: str, text: str = "", fine: Collection[int] = (0,)) -> str:
+    """Run a program with `text` as its input, and return its output.
+
+    :raises OSError: if it cannot run, hangs, or ends with an exit code that is not in `fine`.
+    """
+    try:
+        done = subprocess.run(
+            [find(program) or program, *arguments],
+            input=text,
+            capture_output=True,
+            errors="replace",
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        raise OSError(f"`{program}` did not end within {TIMEOUT_S:g} s") from error
+    if done.returncode not in fine:
+        raise OSError(f"`{program}` says: {' '.join(done.stderr.split()):.200}")
+    return done.stdout
+
+
+def batch(program: str, commands: Iterable[str]) -> None:
+    """Let `ip` or `bridge` try all of these commands. Raises `OSError` if one fails."""
+    if text := "".join(f"{command}\n" for command in commands):
+        run(program, "-force", "-batch", "-", text=text)
+
+
+def listed(program: str, *arguments: str) -> list[dict[str, Any]]:
+    """Return the objects that `ip` or `bridge` lists."""
+    try:
+        return list(json.loads(run(program, "-json", *arguments) or "[]"))
+    except ValueError as error:
+        raise OSError(f"`{program}` prints no JSON; it must be of iproute2 5 or newer") from error
+
+
+def inside(namespace: int | None, work: Callable[[], T]) -> T:
+    """Do the work in the network namespace with this descriptor, or with None in a new one.
+
+    The work gets a thread that ends with it, so nothing else ever runs in that namespace.
+    """
+
+    def enter() -> T:
+        libc = ctypes.CDLL(None, use_errno=True)
+        is_new = namespace is None
+        if libc.unshare(_CLONE_NEWNET) if is_new else libc.setns(namespace, _CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return work()
+
+    with ThreadPoolExecutor(1, "namespace") as thread:
+        return thread.submit(enter).result()
+
+
+def forget_flows(addresses: Iterable[str]) -> None:
+    """Make the kernel choose another task for the UDP flows that it sends to these addresses.
+
+    Such a flow never ends while its client keeps sending.
+    """
+    for address in sorted(addresses) if find("conntrack") else ():
+        # The exit code is 1 if there is no such flow.
+        run("conntrack", "-D", "-p", "udp", "--dst-nat", "--reply-src", address, fine=(0, 1))

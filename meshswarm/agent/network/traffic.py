@@ -1,0 +1,271 @@
+"""Keep this node's network in line with the routes, and order the steps of tasks around that.
+
+A task is prepared once the node has routes that know it. It counts as running once its rules are
+loaded. It is stopped once no node sends it new connections, and its open requests have ended.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import chain, islice
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.agent.host_facts import addresses_towards
+from meshswarm.agent.network.containers import Container
+from meshswarm.agent.network.echoes import Echoes, about_silence
+from meshswarm.agent.network.host_network import HostNetwork
+from meshswarm.agent.network.route_stream import RouteStream
+from meshswarm.agent.network.settings import NetworkSettings
+from meshswarm.agent.part_restarts import keep_up
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.task_record import TaskRecord
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.network import Wire
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import DesiredState, Reason
+from meshswarm.network.attachment import attached
+from meshswarm.network.devices import VXLAN_PORT
+from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.outlook import Outlook
+from meshswarm.network.routes import NodeRoute, Routes
+from meshswarm.store.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 1.0
+"""The time between two looks at the netserver, and between two pings to each node."""
+
+REPAIR_S = 10.0
+"""The time between two passes that compare everything with the kernel."""
+
+PATIENCE_S = 10.0
+"""How long a step of a task waits for routes, or for a pass."""
+
+DRAIN_LOOK_S = 0.2
+"""The time between two looks at the open requests of a task that leaves."""
+
+MAX_PROBLEMS = 8
+"""How many problems of its network a node reports."""
+
+
+class Traffic:
+    """The network of one node. `on_news` is called when the node should describe itself again."""
+
+    def __init__(
+        self,
+        settings: NetworkSettings,
+        node_id: NodeId,
+        data_dir: Path,
+        engine: str,
+        on_news: Callable[[], None],
+    ) -> None:
+        self._node_id, self._on_news = node_id, on_news
+        self._drain_s = settings.drain_ms / 1_000
+        self._host = HostNetwork(settings, node_id, data_dir, engine)
+        self._is_due, self._has_passed = asyncio.Event(), asyncio.Event()
+        self.stream = RouteStream(self._is_due.set)
+        self.followers: list[Callable[[Routes], Awaitable[None]]] = []
+        """Each is awaited after a pass, before the node reports the routes as in force."""
+        self._containers: dict[TaskId, Container] = {}
+        self._unseen: set[TaskId] = set()
+        """Containers from before the agent's start, on which the engine has not reported yet."""
+        self._silent: frozenset[NodeId] = frozenset()
+        self._outlook: Outlook | None = None
+        """What the last pass has put in force."""
+        self._begun = self._ended = 0
+        """The numbers of the last pass that began, and of the last one that ended."""
+        self._wire = Wire()
+        self._problems: tuple[str, ...] = ()
+        self._has_left = False
+
+    async def run(self) -> None:
+        """Work until cancelled. Traffic then goes on as it was last planned."""
+        parts = {"network": self._keep_applied, "routes": self._report, "pings": self._ping}
+        try:
+            async with asyncio.TaskGroup() as group:
+                for name, work in parts.items():
+                    group.create_task(keep_up(name, work), name=name)
+        finally:
+            await self._host.close()
+
+    async def wire(self, addresses: Sequence[str]) -> Wire:
+        """Return the wire for the node's description. It reaches managers from `addresses`."""
+        # A sole manager may know itself by a name that leads to loopback.
+        wires = [node.wire for node in (self.stream.routes or Routes()).nodes.values()]
+        far = sorted(one.address for one in wires if one.address and not one.is_loopback)
+        more = addresses_towards(f"{address}:{VXLAN_PORT}" for address in far[:1])
+        wire = await self._host.wire([*addresses, *more])
+        self._wire = evolve(wire, problems=())
+        return evolve(wire, problems=wire.problems + self._problems)
+
+    async def leave(self) -> None:
+        """Remove all devices and rules, and end the netserver, since the node was removed."""
+        self._has_left = True
+        await self._next_pass()
+
+    # --- the steps of tasks -----------------------------------------------------------------------
+
+    def look(self, record: TaskRecord) -> None:
+        """Note a changed record of a task."""
+        task_id, held = record.task_id, record.held
+        was = self._containers.pop(task_id, None), task_id in self._unseen
+        self._unseen.discard(task_id)
+        if held is None and not record.looked and record.status.runtime_id:
+            self._unseen.add(task_id)
+        elif held is not None and held.runtime is RuntimeKind.DOCKER and record.runs:
+            self._containers[task_id] = Container(
+                id=held.runtime_id, address=held.address, started_at_ms=held.started_at_ms
+            )
+        elif held is not None and held.before_start:
+            self._containers[task_id] = Container()
+        if was != (self._containers.get(task_id), task_id in self._unseen):
+            self._is_due.set()
+
+    async def attach(self, assignment: Assignment) -> Assignment:
+        """Return the assignment as its runtime must prepare it. Raises `RuntimeFailure`."""
+        outlook = await self._reach(assignment.task.fencing.index)
+        if outlook is not None:
+            return attached(assignment, outlook)
+        if _is_routed(assignment):
+            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "no manager has sent its routes")
+        return assignment
+
+    async def settle(self, assignment: Assignment | None) -> None:
+        """Wait until the kernel fits the task's container, after it was created or started."""
+        if assignment is not None and _is_routed(assignment):
+            await self._next_pass()
+
+    async def drain(self, assignment: Assignment | None) -> None:
+        """Wait until a task that the managers stop has no more traffic.
+
+        A task does not wait if no other task can take its traffic, or if it has `stop_after`.
+        """
+        if assignment is None or assignment.task.desired <= DesiredState.RUNNING:
+            return
+        task, spec = assignment.task, assignment.spec
+        if not (task.addresses or spec.ports) or spec.stop_after_s is not None:
+            return
+        await self._until(lambda: self._is_out(task.id) or not self.stream.is_offered)
+        outlook = self._outlook
+        if outlook is None or task.service_id not in outlook.routes.services:
+            return
+        others = chosen(outlook.endpoints.get(task.service_id, ()))
+        endpoint = outlook.routes.tasks.get(task.id)
+        if endpoint is not None and any(one.standing is not Standing.LEAVING for one in others):
+            await self.stream.confirm(outlook.routes.index)
+            await self._await_answers(endpoint)
+
+    def _is_out(self, task_id: TaskId) -> bool:
+        if self._outlook is None:
+            return False
+        task = self._outlook.routes.tasks.get(task_id)
+        inside = (Standing.SERVING, Standing.SILENT, Standing.STARTING)
+        return task is None or task.standing not in inside
+
+    async def _await_answers(self, task: Endpoint) -> None:
+        try:
+            async with asyncio.timeout(self._drain_s):
+                while True:
+                    await asyncio.sleep(DRAIN_LOOK_S)  # first, for connections that are on the way
+                    if not await self._host.open_requests(task):
+                        return
+        except TimeoutError:
+            log.info("task=%s is stopped with connections in use", task.task_id)
+        except OSError as error:
+            log.warning("cannot see the open requests of task=%s: %s", task.task_id, error)
+
+    # --- passes -----------------------------------------------------------------------------------
+
+    async def _reach(self, index: int) -> Outlook | None:
+        """Return the outlook once it is as new as this log index; None if that takes too long."""
+
+        def is_new() -> bool:
+            return self._outlook is not None and self._outlook.routes.index >= index
+
+        await self._until(lambda: is_new() or not self.stream.is_offered)
+        return self._outlook if is_new() else None
+
+    async def _next_pass(self) -> None:
+        begun = self._begun
+        self._is_due.set()
+        await self._until(lambda: self._ended > begun)
+
+    async def _until(self, holds: Callable[[], bool]) -> None:
+        """Wait until a condition holds after a pass, at most for `PATIENCE_S`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE_S):
+                while not holds():
+                    await self._has_passed.wait()
+
+    async def _keep_applied(self) -> None:
+        clock = asyncio.get_running_loop().time
+        began_s = repaired_s = clock()
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S):
+                    await self._is_due.wait()
+            is_doubted = clock() >= repaired_s + REPAIR_S
+            is_due = self._is_due.is_set() or is_doubted or self._outlook is None
+            self._is_due.clear()
+            self._begun += 1
+            # The rules of the earlier process stay until the engine has named its containers.
+            is_blind = self._outlook is None and self._unseen and clock() < began_s + PATIENCE_S
+            if not is_blind and (is_due or await self._host.keep_serving()):
+                await self._apply(is_doubted=is_doubted)
+                repaired_s = clock() if is_doubted else repaired_s
+            self._note_problems(is_doubted=is_doubted)
+            self._ended = self._begun
+            self._has_passed.set()
+            self._has_passed = asyncio.Event()
+
+    async def _apply(self, *, is_doubted: bool) -> None:
+        routes = Routes() if self._has_left else self.stream.routes
+        if routes is None:
+            return
+        me = routes.nodes.get(self._node_id) or NodeRoute(id=self._node_id, name="")
+        outlook = Outlook(routes=routes, me=me, silent=self._silent)
+        containers = {key: one for key, one in self._containers.items() if key in routes.tasks}
+        self._outlook = await self._host.apply(outlook, containers, is_doubted=is_doubted)
+
+    def _note_problems(self, *, is_doubted: bool) -> None:
+        """Ask for a new description if the problems have changed, or if the state lacks the wire:
+        it is left out while managers of an earlier release run."""
+        if self._outlook is None or self._has_left:
+            return
+        found = chain(about_silence(self._outlook), self._host.problems())
+        problems = tuple(islice(found, MAX_PROBLEMS))
+        if problems != self._problems or (is_doubted and self._outlook.me.wire != self._wire):
+            self._problems = problems
+            self._on_news()
+
+    async def _report(self) -> None:
+        while True:
+            passed = self._has_passed
+            if (outlook := self._outlook) is not None:
+                for follower in self.followers:
+                    await follower(outlook.routes)
+                self.stream.report(outlook.routes)
+            await passed.wait()
+
+    async def _ping(self) -> None:
+        echoes, thread = Echoes(), Calls("network-ping", 1)
+        while True:
+            await asyncio.sleep(LOOK_S)
+            silent: frozenset[NodeId] = frozenset()
+            if self._outlook is not None and self._host.is_connected:
+                try:
+                    silent = await thread.run(echoes.silent, self._outlook)
+                except OSError as error:  # the pass reports a missing device
+                    log.debug("cannot ping the other nodes: %s", error)
+            if silent != self._silent:
+                self._silent = silent
+                self._is_due.set()
+
+
+def _is_routed(assignment: Assignment) -> bool:
+    """Return whether other nodes send traffic to the task."""
+    return bool(assignment.task.addresses) or any(one.is_ingress for one in assignment.spec.ports)

@@ -1,0 +1,145 @@
+"""Describe a node's network devices, and the commands of iproute2 that create them.
+
+The *wire* is one VXLAN device that connects the nodes, for published ports. A *segment* is the
+VXLAN device of one network, in the bridge that the engine makes. No device learns addresses: with
+learning, an address that moves to another host is unreachable for seconds.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+
+from attrs import frozen
+
+from meshswarm.ids import NodeId
+from meshswarm.model.addresses import mac_of, node_address, tunnel_address
+from meshswarm.model.network import Network
+from meshswarm.network.endpoints import Standing
+from meshswarm.network.outlook import Outlook
+
+VXLAN_PORT, TUNNEL_PORT = 4747, 4748
+VXLAN_BYTES, TUNNEL_BYTES = 50, 60
+"""The bytes that VXLAN and WireGuard add to each IPv4 packet."""
+
+MARK, MARK_MASK = 0x6D0000, 0xFF0000
+"""The mark of our connections. The number of the node that passed a connection on is added to it.
+The same numbers name routing tables and VXLAN networks."""
+
+WIRE, BRIDGE, SEGMENT = "mswire", "msbr", "msvx"
+"""The name of the wire, and the prefixes of a network's devices."""
+
+FROM_WIRE, BY_MARK = 900, 901
+"""The priorities of our routing rules."""
+
+EVERYBODY = "00:00:00:00:00:00"
+"""The hardware address of the entries that get broadcasts."""
+
+KEEPALIVE_S = 25
+
+Entry = tuple[str, str]
+"""A hardware address and the host that has it. Without a host, the entry is the bridge's."""
+
+
+@frozen(kw_only=True)
+class Vxlan:
+    """A VXLAN device with its forwarding entries."""
+
+    name: str
+    id: int
+    mtu: int
+    bridge: str = ""
+    entries: frozenset[Entry] = frozenset()
+
+
+def bridge_of(network: Network) -> str:
+    """Return the name of the network's bridge."""
+    return f"{BRIDGE}{network.number}"
+
+
+def tunnel_of(node_id: NodeId) -> str:
+    """Return the name of a node's WireGuard device."""
+    return f"mswg{node_id[:8]}"
+
+
+def is_vxlan(name: str) -> bool:
+    """Return whether this is the name of the wire or of a segment."""
+    return re.fullmatch(rf"{WIRE}|{SEGMENT}\d+", name) is not None
+
+
+def is_ours(name: str) -> bool:
+    """Return whether a node creates devices with this name, or lets its engine create them."""
+    return is_vxlan(name) or re.fullmatch(rf"{BRIDGE}\d+|mswg\w{{8}}", name) is not None
+
+
+def vxlans_of(outlook: Outlook) -> Iterator[Vxlan]:
+    """Yield the wire, and a segment for each of the node's networks."""
+    pool, peers = outlook.me.wire.pool, outlook.peers.values()
+    yield Vxlan(
+        name=WIRE,
+        id=MARK,
+        mtu=min(node.wire.mtu for node in (outlook.me, *peers)),
+        entries=frozenset((mac_of(node_address(pool, p.number)), outlook.way_to(p)) for p in peers),
+    )
+    for network in outlook.networks:
+        yield Vxlan(
+            name=f"{SEGMENT}{network.number}",
+            id=MARK + network.number,
+            mtu=network.mtu,
+            bridge=bridge_of(network),
+            entries=frozenset(_entries(outlook, network)),
+        )
+
+
+def _entries(outlook: Outlook, network: Network) -> Iterator[Entry]:
+    for one in outlook.members[network.name]:
+        peer = outlook.peers.get(one.node_id)
+        if peer is None or one.standing is Standing.LOST:
+            continue
+        if outlook.is_encrypted(peer) or not network.encrypted:
+            mac, way = mac_of(one.addresses[network.name]), outlook.way_to(peer)
+            yield from ((mac, way), (mac, ""), (EVERYBODY, way))
+
+
+def link_commands(device: Vxlan, *, exists: bool) -> Iterator[str]:
+    """Yield the commands of `ip` that create the device, or bring it back in order."""
+    if not exists:
+        yield f"link add {device.name} type vxlan id {device.id} dstport {VXLAN_PORT} nolearning"
+    yield f"link set {device.name} mtu {device.mtu} up"
+    if device.bridge:
+        yield f"link set {device.name} master {device.bridge}"
+        yield f"link set {device.name} type bridge_slave learning off"
+
+
+def entry_commands(device: Vxlan, present: frozenset[Entry]) -> Iterator[str]:
+    """Yield the commands of `bridge` that turn the present entries into the wanted ones."""
+    for mac, way in sorted(present - device.entries):
+        yield f"fdb del {mac} dev {device.name} {f'dst {way} self' if way else 'master'}"
+    for mac, way in sorted(device.entries - present):
+        verb = "append" if mac == EVERYBODY else "replace"
+        where = f"dst {way} self permanent" if way else "master static"
+        yield f"fdb {verb} {mac} dev {device.name} {where}"
+
+
+def return_commands(pool: str, peers: Collection[int], ruled: Collection[int]) -> Iterator[str]:
+    """Yield the commands of `ip` that send answers back through the node that the client called.
+
+    `peers` are the numbers of the other nodes, and `ruled` those that have a routing rule already.
+    """
+    for number in sorted({*ruled} - {*peers}):
+        yield f"rule del pref {BY_MARK} fwmark {MARK + number}"
+    for number in sorted(peers):
+        address, mark = node_address(pool, number), MARK + number
+        yield f"neigh replace {address} lladdr {mac_of(address)} dev {WIRE} nud permanent"
+        yield f"route replace default via {address} dev {WIRE} table {mark}"
+        if number not in ruled:
+            yield f"rule add pref {BY_MARK} fwmark {mark} lookup {mark}"
+
+
+def tunnel_peers(outlook: Outlook) -> str:
+    """Return the peers of the node's WireGuard device, in the format of `wg setconf`."""
+    return "".join(
+        f"[Peer]\nPublicKey = {peer.wire.public_key}\n"
+        f"AllowedIPs = {tunnel_address(outlook.me.wire.pool, peer.number)}/32\n"
+        f"Endpoint = {peer.wire.address}:{TUNNEL_PORT}\nPersistentKeepalive = {KEEPALIVE_S}\n"
+        for peer in outlook.peers.values()
+        if outlook.is_encrypted(peer)
+    )

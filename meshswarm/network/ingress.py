@@ -1,0 +1,132 @@
+"""Decide where one node sends the connections to each port that is published on every node."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import frozen
+
+from meshswarm.ids import ServiceId
+from meshswarm.model.addresses import node_address
+from meshswarm.model.network import Port, Protocol
+from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.outlook import Inside, Outlook
+from meshswarm.network.served import Forward
+
+Target = tuple[str, int]
+PortKey = tuple[int, Protocol]
+
+LOOPBACK = "127.0.0.1"
+
+
+@frozen(kw_only=True)
+class Ingress:
+    """One published port on one node."""
+
+    port: int
+    protocol: Protocol
+    service: str
+    targets: tuple[Target, ...] = ()
+    """Where the kernel sends clients: to tasks of this node, or else to nodes with tasks."""
+    arriving: tuple[Target, ...] = ()
+    """Where the kernel sends connections that another node has passed on. They never go to a third
+    node. So a task that leaves still gets them, until the other nodes know."""
+    forward: Forward | None = None
+    """What the netserver does; None if a task listens on this port of the node."""
+
+
+def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
+    """Return the node's published ports, in order."""
+    shares_host = outlook.me.wire.is_loopback
+    on_host = outlook.routes.tasks.values() if shares_host else outlook.own
+    holders = {
+        port: one.service_id
+        for one in on_host
+        for port in one.node_ports
+        if one.standing is not Standing.LOST
+    }
+    found: list[Ingress] = []
+    for key, service_ids in _publishers(outlook).items():
+        service_id = min(service_ids, key=lambda one: _rank(outlook, one))
+        holder = holders.get(key)
+        is_own_port = shares_host and key[0] in outlook.routes.services[service_id].own_ports
+        if holder in (None, service_id) and not is_own_port:
+            found.append(_ingress(outlook, key, service_id, is_held=holder is not None))
+    return tuple(sorted(found, key=lambda one: (one.port, one.protocol.value)))
+
+
+def _publishers(outlook: Outlook) -> Mapping[PortKey, set[ServiceId]]:
+    """Return the services that publish each port, now or in a revision that still runs."""
+    found: dict[PortKey, set[ServiceId]] = {}
+    for service in outlook.routes.services.values():
+        tasks = outlook.endpoints.get(service.id, ())
+        running = (port for one in tasks if one.standing is not Standing.LOST for port in one.ports)
+        for port in (*service.ports, *running):
+            if port.is_ingress:
+                found.setdefault((port.published, port.protocol), set()).add(service.id)
+    return found
+
+
+def _rank(outlook: Outlook, service_id: ServiceId) -> tuple[bool, bool, int, str]:
+    """Order services with the same port: one with a task here, one with any task, the oldest."""
+    service = outlook.routes.services[service_id]
+    tasks = [t for t in outlook.endpoints.get(service_id, ()) if t.standing is not Standing.LOST]
+    is_here = any(one.node_id == outlook.me.id for one in tasks)
+    return not is_here, not tasks, service.created_at_ms, service.name
+
+
+def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: bool) -> Ingress:
+    me, (number, protocol) = outlook.me, key
+    endpoints = [one for one in outlook.endpoints.get(service_id, ()) if _port_of(one, key)]
+    best = chosen(endpoints)
+    near = [one for one in best if one.node_id == me.id]
+    far = [one for one in best if one.node_id != me.id]
+    own = chosen(one for one in endpoints if one.node_id == me.id)
+    host = node_address(me.wire.pool, me.number) if me.number else LOOPBACK
+    wired = [one for one in far if one.node_id in outlook.peers]
+    forward = Forward(
+        port=number,
+        protocol=protocol,
+        near=tuple(_here(outlook, near, key, LOOPBACK)),
+        far=tuple(_elsewhere(outlook, far, key)),
+    )
+    return Ingress(
+        port=number,
+        protocol=protocol,
+        service=outlook.routes.services[service_id].name,
+        targets=tuple(_here(outlook, near, key, host)) or tuple(_elsewhere(outlook, wired, key)),
+        arriving=tuple(_here(outlook, own, key, host)),
+        forward=None if is_held else forward,
+    )
+
+
+def _port_of(endpoint: Endpoint, key: PortKey) -> Port | None:
+    """Return the task's port with this published number. During a rollout from `mode: host`, the
+    earlier tasks have one too."""
+    ports = (one for one in endpoint.ports if (one.published, one.protocol) == key)
+    return next((one for one in ports if one.can_be_ingress), None)
+
+
+def _here(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey, host: str) -> Iterator[Target]:
+    """Yield where these tasks of this node listen. `host` is an address of the node."""
+    for one in tasks:
+        port = _port_of(one, key)
+        assert port is not None
+        host_port = one.host_ports.get(port.inside)
+        if host_port and (one.is_process or not outlook.me.number):
+            yield host, host_port
+        elif address := outlook.containers.get(one.task_id, Inside()).address:
+            yield address, port.target
+
+
+def _elsewhere(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey) -> Iterator[Target]:
+    """Yield where these tasks of other nodes are reached: a node once for each of its tasks."""
+    me = outlook.me
+    for one in tasks:
+        node, port = outlook.routes.nodes.get(one.node_id), _port_of(one, key)
+        if node is None or port is None or (node.wire.is_loopback and not me.wire.is_loopback):
+            continue
+        if node.id in outlook.peers:
+            yield node_address(me.wire.pool, node.number), port.published
+        elif node.number:
+            yield node.wire.address, port.published
+        elif node.wire.address and port.inside in one.host_ports:
+            yield node.wire.address, one.host_ports[port.inside]

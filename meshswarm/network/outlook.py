@@ -1,0 +1,88 @@
+"""Combine the cluster's routes with what one node knows by itself."""
+
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+
+from attrs import Factory, evolve, frozen
+
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.addresses import tunnel_address
+from meshswarm.model.network import Network
+from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.routes import NodeRoute, Routes
+
+
+@frozen(kw_only=True)
+class Inside:
+    """What a node knows of one of its started containers."""
+
+    address: str = ""
+    """The address from which the container answers clients outside; empty if it cannot."""
+    is_balanced: bool = False
+    """Whether the node can load rules for virtual addresses into the container."""
+
+
+@frozen(kw_only=True, slots=False)
+class Outlook:
+    """The cluster as one node sees it."""
+
+    routes: Routes
+    me: NodeRoute
+    containers: Mapping[TaskId, Inside] = Factory(dict)
+    silent: frozenset[NodeId] = frozenset()
+    """The nodes from which nothing arrives here, although the managers may hear them."""
+
+    @cached_property
+    def endpoints(self) -> Mapping[ServiceId, Sequence[Endpoint]]:
+        """Return the endpoints of each service, sorted by task id."""
+        found: dict[ServiceId, list[Endpoint]] = {}
+        for task_id in sorted(self.routes.tasks):
+            one = self.routes.tasks[task_id]
+            if one.node_id in self.silent and one.standing is Standing.SERVING:
+                one = evolve(one, standing=Standing.SILENT)
+            found.setdefault(one.service_id, []).append(one)
+        return found
+
+    @cached_property
+    def own(self) -> Sequence[Endpoint]:
+        """Return the endpoints on this node."""
+        return [one for one in self.routes.tasks.values() if one.node_id == self.me.id]
+
+    @cached_property
+    def networks(self) -> Sequence[Network]:
+        """Return the networks in which tasks of this node have addresses, by name."""
+        names = {name for one in self.own for name in one.addresses if self.me.number}
+        return [
+            self.routes.networks[name] for name in sorted(names) if name in self.routes.networks
+        ]
+
+    @cached_property
+    def members(self) -> Mapping[str, Sequence[Endpoint]]:
+        """Return the endpoints in each of `networks`."""
+        found: dict[str, list[Endpoint]] = {network.name: [] for network in self.networks}
+        for endpoints in self.endpoints.values():
+            for one in endpoints:
+                for name in one.addresses.keys() & found.keys():
+                    found[name].append(one)
+        return found
+
+    @cached_property
+    def peers(self) -> Mapping[NodeId, NodeRoute]:
+        """Return the other nodes that this one reaches over the overlay, by their numbers."""
+        nodes = sorted(self.routes.nodes.values(), key=lambda node: node.number)
+        others = (node for node in nodes if node.number and node.id != self.me.id)
+        return {node.id: node for node in others} if self.me.number else {}
+
+    def in_network(self, service_id: ServiceId, network: Network) -> list[Endpoint]:
+        """Return the service's endpoints that have an address in the network."""
+        return [one for one in self.endpoints.get(service_id, ()) if network.name in one.addresses]
+
+    def is_encrypted(self, peer: NodeRoute) -> bool:
+        """Return whether the traffic to this node goes through WireGuard."""
+        return bool(self.me.wire.public_key and peer.wire.public_key)
+
+    def way_to(self, peer: NodeRoute) -> str:
+        """Return the address to which VXLAN packets for this node go."""
+        if self.is_encrypted(peer):
+            return tunnel_address(self.me.wire.pool, peer.number)
+        return peer.wire.address

@@ -1,0 +1,244 @@
+"""Write the nftables rules of a host, and of each of its containers.
+
+Each text replaces our whole table in one transaction. Open connections keep their way, since the
+kernel remembers it. The texts contain only numbers and addresses, never a user's words.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network
+
+from attrs import frozen
+
+from meshswarm.model.addresses import mac_of, node_address, subnet_of
+from meshswarm.network.devices import BRIDGE, MARK, MARK_MASK, VXLAN_PORT, WIRE, tunnel_of
+from meshswarm.network.endpoints import Standing, chosen
+from meshswarm.network.ingress import Ingress, Target
+from meshswarm.network.outlook import Outlook
+from meshswarm.network.served import DNS_PORT
+
+TABLE = "ip meshswarm"
+
+REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"
+"""Removes our table, whether it exists or not."""
+
+HOST_PORTS = (DNS_PORT,)
+"""The ports of a host that only the containers in its networks may reach."""
+
+_BEFORE_ENGINE = -110
+"""The priority of our NAT chains. The engine's have -100."""
+
+_OURS = f"ct mark and {MARK_MASK:#x} == {MARK:#x}"
+_ADMIT = f"ct mark set {MARK:#x} meta mark set {MARK:#x}"
+"""Marks a connection, so that the host's firewall lets it pass."""
+
+_PORT = "meta l4proto . th dport"
+_TRANSPORT = "meta l4proto { tcp, udp }"
+
+
+@frozen(kw_only=True)
+class Balancing:
+    """The virtual addresses in a container."""
+
+    targets: Mapping[str, tuple[str, ...]]
+    """The addresses of the tasks behind each virtual address."""
+    lost: tuple[str, ...] = ()
+    """The addresses of tasks that were lost with their nodes."""
+
+
+def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
+    """Return the virtual addresses for a container in these networks."""
+    targets: dict[str, tuple[str, ...]] = {}
+    lost: list[str] = []
+    for name in sorted(outlook.members.keys() & set(networks)):
+        network = outlook.routes.networks[name]
+        lost += [t.addresses[name] for t in outlook.members[name] if t.standing is Standing.LOST]
+        for service_id, virtual in sorted(network.services.items()):
+            if virtual:
+                tasks = chosen(outlook.in_network(service_id, network))
+                targets[virtual] = tuple(one.addresses[name] for one in tasks)
+    return Balancing(targets=targets, lost=tuple(lost))
+
+
+def container_rules(balancing: Balancing) -> str:
+    """Return the rules of a container.
+
+    They are in the container, not on the host, because tasks answer each other directly over the
+    bridge. A host could not translate those answers back.
+    """
+    served = {virtual: tasks for virtual, tasks in balancing.targets.items() if tasks}
+    refused = [*balancing.lost, *sorted(balancing.targets.keys() - served.keys())]
+    spread = (f"ip daddr {virtual} dnat to {_one_of(tasks)}" for virtual, tasks in served.items())
+    return _table(
+        _set("refused", "ipv4_addr", refused),
+        _chain("balance", _hook("nat", "output", _BEFORE_ENGINE), *spread),
+        _chain("refuse", _hook("filter", "output", 0), *_refuse("ip daddr @refused")),
+    )
+
+
+def host_rules(outlook: Outlook, ingresses: Sequence[Ingress]) -> str:
+    """Return the rules of a host that publishes these ports."""
+    return _table(
+        *_sets(outlook, ingresses),
+        *_ports(outlook, ingresses),
+        *_translation(),
+        *_return_path(),
+        *_guards(outlook),
+    )
+
+
+def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
+    me, peers = outlook.me, outlook.peers.values()
+    at = {node.id: node_address(me.wire.pool, node.number) for node in (me, *peers)}
+    used = {address for one in ingresses for address, _ in one.targets}
+    plain = (peer.wire.address for peer in peers if not outlook.is_encrypted(peer))
+    processes = (
+        f"{one.protocol.value} . {port}"
+        for one in ingresses
+        for address, port in one.arriving
+        if address == at[me.id]
+    )
+    yield _set("hosts", "ipv4_addr", (node.wire.address for node in (me, *peers)))
+    yield _set("plain", "ipv4_addr", plain)
+    yield _set("lost", "ipv4_addr", {at[peer.id] for peer in peers if peer.is_down} - used)
+    yield _set("processes", "inet_proto . inet_service", processes)
+    marks = (f"{mac_of(at[peer.id])} : {MARK + peer.number:#x}" for peer in peers)
+    yield _set("senders", "ether_addr : mark", marks)
+
+
+def _ports(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
+    """Yield the chains of each port, and the maps that lead to them."""
+    pool = outlook.me.wire.pool
+    own = node_address(pool, outlook.me.number)
+    maps: dict[str, list[str]] = {"called": [], "passed": []}
+    for one in ingresses:
+        chains = {"passed": _spread(one, one.arriving)}
+        if one.targets != ((own, one.port),):  # else a process listens on the port itself
+            chains["called"] = [_ADMIT, *_neighbours(pool, one), *_spread(one, one.targets)]
+        for kind, rules in chains.items():
+            name = f"{kind}_{one.protocol.value}_{one.port}"
+            maps[kind].append(f"{one.protocol.value} . {one.port} : goto {name}")
+            yield _chain(name, *rules)
+    for kind, elements in maps.items():
+        yield _set(kind, "inet_proto . inet_service : verdict", elements)
+
+
+def _neighbours(pool: str, ingress: Ingress) -> list[str]:
+    """Return the rules that leave a container beside the task to the netserver. The task would
+    answer over the bridge, from an address that the client has not called."""
+    rules: set[str] = set()
+    for address in {IPv4Address(address) for address, _ in ingress.targets}:
+        if address not in IPv4Network(pool):
+            around = IPv4Network((address, 16), strict=False)
+            rules |= {f'iifname "{name}" ip saddr {around} accept' for name in ("br-*", "docker0")}
+        elif address not in IPv4Network(subnet_of(pool, 0)):
+            rules.add(f'iifname "{BRIDGE}*" accept')
+    return sorted(rules)
+
+
+def _spread(ingress: Ingress, targets: Sequence[Target]) -> list[str]:
+    pairs = [f"{address} . {port}" for address, port in targets]
+    return [f"meta l4proto {ingress.protocol.value} dnat ip to {_one_of(pairs)}"] if pairs else []
+
+
+def _translation() -> Iterator[str]:
+    from_task = f'iifname "{BRIDGE}*" fib daddr . iif type local {_TRANSPORT}'
+    yield _chain(
+        "inbound",
+        _hook("nat", "prerouting", _BEFORE_ENGINE),
+        f"{from_task} th dport 53 {_ADMIT} redirect to :{DNS_PORT}",
+        f"{from_task} th dport {_listed(HOST_PORTS)} {_ADMIT} accept",
+        f'iifname "{WIRE}" {_PORT} vmap @passed',
+        f'iifname != "{WIRE}" fib daddr type local {_PORT} vmap @called',
+    )
+    yield _chain(
+        "outbound",
+        _hook("nat", "output", _BEFORE_ENGINE),
+        f"ip daddr != 127.0.0.0/8 fib daddr type local {_PORT} vmap @called",
+    )
+    # A host drops packets that arrive with one of its own addresses as their source.
+    yield _chain(
+        "from_hosts",
+        _hook("nat", "postrouting", 90),
+        f'oifname "{WIRE}" ct status dnat ip saddr @hosts masquerade',
+        f'oifname "{WIRE}" ct status dnat fib saddr type local masquerade',
+    )
+
+
+def _return_path() -> Iterator[str]:
+    """Yield the chains that send answers back through the node that the client called. That is why
+    tasks can see the client's own address."""
+    restore = f"{_OURS} meta mark set ct mark"
+    yield _chain(
+        "remember",
+        _hook("filter", "prerouting", -150),
+        f'iifname "{WIRE}" ct state new ct mark set ether saddr map @senders',
+        restore,
+    )
+    yield _chain("processes_answer", _hook("route", "output", -150), restore)
+    # Otherwise the VXLAN packet around an answer would follow the mark too.
+    yield _chain("unmark", _hook("filter", "postrouting", -150), f"{_OURS} meta mark set 0")
+
+
+def _guards(outlook: Outlook) -> Iterator[str]:
+    """Yield the chains that let only nodes use the overlay, and only for published ports."""
+    vxlan, new = f"udp dport {VXLAN_PORT}", f'iifname "{WIRE}" ct state new'
+    fit = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"
+    yield _chain(
+        "guard_host",
+        _hook("filter", "input", -10),
+        f'{vxlan} iifname "{BRIDGE}*" drop',
+        f'{vxlan} iifname != "{tunnel_of(outlook.me.id)}" ip saddr != @plain drop',
+        "ct state established,related accept",
+        f'iifname != "lo" iifname != "{BRIDGE}*" {_TRANSPORT} th dport {_listed(HOST_PORTS)} drop',
+        *_refuse(f"{new} ip protocol != icmp {_PORT} != @processes"),
+    )
+    yield _chain(
+        "guard_tasks",
+        _hook("filter", "forward", -10),
+        f"{vxlan} ip daddr @hosts drop",
+        f"{vxlan} ip daddr {subnet_of(outlook.me.wire.pool, 0)} drop",
+        f"{new} ct status & dnat == 0 drop",
+        *_refuse("ip daddr @lost"),
+        f'iifname "{WIRE}" {fit}',
+        f'oifname "{WIRE}" {fit}',
+    )
+
+
+# --- the language of nftables ---------------------------------------------------------------------
+
+
+def _table(*parts: str) -> str:
+    return f"{REMOVAL}table {TABLE} {{\n{''.join(parts)}}}\n"
+
+
+def _block(head: str, lines: Iterable[str]) -> str:
+    return "".join([f"  {head} {{\n", *(f"    {line}\n" for line in lines), "  }\n"])
+
+
+def _chain(name: str, *rules: str) -> str:
+    return _block(f"chain {name}", rules)
+
+
+def _hook(kind: str, hook: str, priority: int) -> str:
+    return f"type {kind} hook {hook} priority {priority};"
+
+
+def _set(name: str, kind: str, elements: Iterable[str]) -> str:
+    """Return a named set, or a map if `kind` has a colon."""
+    unique = sorted(set(elements))
+    content = [f"elements = {_listed(unique)}"] if unique else []
+    return _block(f"{'map' if ':' in kind else 'set'} {name}", [f"type {kind}", *content])
+
+
+def _listed(items: Iterable[object]) -> str:
+    return f"{{ {', '.join(map(str, items))} }}"
+
+
+def _one_of(targets: Sequence[str]) -> str:
+    """Return an expression for a random target. A counter would begin again with each change."""
+    numbered = (f"{number} : {target}" for number, target in enumerate(targets))
+    return f"numgen random mod {len(targets)} map {_listed(numbered)}"
+
+
+def _refuse(condition: str) -> tuple[str, str]:
+    return f"meta l4proto tcp {condition} reject with tcp reset", f"{condition} reject"
