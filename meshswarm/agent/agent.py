@@ -100,7 +100,7 @@ class Agent:
         self._disk = host.calls("agent contact", 1)
         earlier_ms = self._contact.load()
         self._lease = Lease(host.boot_ms() if earlier_ms is None else earlier_ms)
-        self._traffic = network and self._traffic_of(network, settings, identity, data_dir)
+        self._traffic = self._traffic_of(network, settings, identity, data_dir) if network else None
         self._session = Session(
             endpoint,
             identity,

@@ -142,7 +142,7 @@ def test_no_request_fails_while_a_service_is_updated_start_first(hosts: Fleet, d
     """Two replicas on three hosts: each new one starts where none is, then an old one stops."""
     rolling = f"""
       update_config: {{order: start-first, parallelism: 1, monitor: 500ms}}
-    ports: ["{PORT}:80"]
+    ports: [{{published: {PORT}, target: 80, mode: host}}]
     healthcheck: {{test: ["CMD", "wget", "-qO-", "http://127.0.0.1/"], interval: 200ms}}
 """
     dev.deploy(web(2, "one", rolling))

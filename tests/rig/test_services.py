@@ -251,7 +251,8 @@ def test_an_engine_without_an_address_range_left_is_told_and_waited_for(
         engine.docker("network", "create", "--subnet", pool, f"full-{pool.split('.')[1]}")
     try:
         there = "    deploy: {placement: {constraints: [node.hostname == c]}}"
-        dev.deploy(compose(SLEEP, there), "--detach")
+        local = "networks: {default: {driver_opts: {com.docker.network.bridge.enable_icc: 'true'}}}"
+        dev.deploy(compose(SLEEP, there, local), "--detach")
         eventually(lambda: Reason.ADDRESS_POOL_EXHAUSTED in reasons(hosts))
         assert "no address range left" in dev.run("why", "t_web")
     finally:

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -75,7 +76,8 @@ class Dev:
         return [row for row in rows if row["state"] == "running" and row["desired"] == "running"]
 
     def deploy(self, text: str, *arguments: str, name: str = "t") -> str:
-        file = self.directory.parent / "compose.yml"
+        is_shared = self.directory.parent == Path(tempfile.gettempdir())
+        file = (self.directory if is_shared else self.directory.parent) / "compose.yml"
         file.write_text(text)
         return self.run("deploy", str(file), "--name", name, "--timeout", "40", *arguments)
 
