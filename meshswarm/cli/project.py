@@ -147,7 +147,14 @@ def removed_by(view: "View", spec: "StackSpec") -> list[str]:
     present = {service.spec.name for service in view.services_of(spec.name)}
     present |= {job.spec.name for job in jobs_of(view, spec.name)}
     wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}
-    if present and wanted and not present & wanted:
+    if present and not wanted:
+        raise Conflict(
+            f"a stack {spec.name} runs already, and this file has no service to deploy",
+            details=[f"it runs {_listed(present)}"],
+            hint="choose services that have `profiles` with --profile NAME, "
+            f"or remove the stack: meshswarm stack rm {spec.name}",
+        )
+    if present and not present & wanted:
         raise Conflict(
             f"a stack {spec.name} runs already, and this file has none of its services",
             details=[f"it runs {_listed(present)}", f"the file has {_listed(wanted)}"],

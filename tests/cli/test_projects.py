@@ -165,3 +165,14 @@ def test_a_service_that_scale_has_turned_off_is_named(client, folder, capsys):
     assert main(["service", "scale", "shop_web=0", "-d"], client.connect) == 0
     assert main(["deploy", "--timeout", "5"], client.connect) == 0
     assert "shop_web keeps 0 replicas" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("services", ["{}", "{web: {image: x, profiles: [live]}}"])
+def test_a_file_without_chosen_services_does_not_empty_the_stack(client, folder, capsys, services):
+    (folder / "compose.yaml").write_text(WEB)
+    assert main(["deploy", "-d"], client.connect) == 0
+    (folder / "compose.yaml").write_text(f"services: {services}")
+    for command in (["plan"], ["deploy", "-d"]):
+        assert main(command, client.connect) == 6
+        assert "--profile NAME" in capsys.readouterr().err
+    assert _services(client) == ["shop_web"]
