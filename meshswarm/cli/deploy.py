@@ -161,8 +161,7 @@ async def put_stack(
 
     before = await client.read(Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES)
     spec = await _checked(client, before, with_kept_replicas(before, loaded))
-    if not replace and (removed := removed_by(before, spec)):
-        say(f"removing what is no longer in the file: {', '.join(removed)}")
+    _tell_removed(removed_by(before, spec, replace=replace), loaded.left_out)
     await warn_of_kept_files(client, loaded, spec.services)
     await put_files(client, loaded)
     if sent is not None:
@@ -194,6 +193,14 @@ async def put_stack(
     _tell_end(view, spec, loaded.without_replicas)
     warn_of_names(view, spec.name)
     warn_of_running(view, [service.name for service in spec.services])
+
+
+def _tell_removed(removed: list[str], left_out: "Collection[str]") -> None:
+    """Print which services and jobs the deploy removes, and why."""
+    if gone := [name for name in removed if name not in left_out]:
+        say(f"removing what is no longer in the file: {', '.join(gone)}")
+    if unchosen := [name for name in removed if name in left_out]:
+        say(f"removing services whose profile is not chosen with --profile: {', '.join(unchosen)}")
 
 
 def _tell_end(view: "View", spec: "StackSpec", without_replicas: "Collection[str]") -> None:

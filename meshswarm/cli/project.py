@@ -135,11 +135,11 @@ def refuse_unbuilt(loaded: "Loaded") -> None:
         )
 
 
-def removed_by(view: "View", spec: "StackSpec") -> list[str]:
+def removed_by(view: "View", spec: "StackSpec", *, replace: bool = False) -> list[str]:
     """Return the services and jobs of the stack that this spec no longer has.
 
     :raises Conflict: if the spec has none of them, because then it is another project with the same
-        name.
+        name. With `replace`, that project is removed instead.
     """
     from meshswarm.errors import Conflict
     from meshswarm.store.handlers.jobs import jobs_of
@@ -147,14 +147,14 @@ def removed_by(view: "View", spec: "StackSpec") -> list[str]:
     present = {service.spec.name for service in view.services_of(spec.name)}
     present |= {job.spec.name for job in jobs_of(view, spec.name)}
     wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}
-    if present and not wanted:
+    if present and not wanted and not replace:
         raise Conflict(
             f"a stack {spec.name} runs already, and this file has no service to deploy",
             details=[f"it runs {_listed(present)}"],
             hint="choose services that have `profiles` with --profile NAME, "
             f"or remove the stack: meshswarm stack rm {spec.name}",
         )
-    if present and not present & wanted:
+    if present and not present & wanted and not replace:
         raise Conflict(
             f"a stack {spec.name} runs already, and this file has none of its services",
             details=[f"it runs {_listed(present)}", f"the file has {_listed(wanted)}"],

@@ -48,6 +48,8 @@ class Loaded:
     """
     without_replicas: frozenset[str] = frozenset()
     """The full names of services for which the file does not set the number of replicas."""
+    left_out: frozenset[str] = frozenset()
+    """The full names of services whose profiles are not chosen."""
     builds: tuple[Build, ...] = ()
     """The images that must be built first: those of services with `build` and without `image`."""
     taken: tuple[Taken, ...] = ()
@@ -188,6 +190,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         files=files,
         warnings=(),
         without_replicas=silent,
+        left_out=frozenset(f"{name}_{entry.key}" for entry in cursor.session.left_out),
         builds=builds,
         taken=taken,
         writable=writable,

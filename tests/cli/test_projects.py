@@ -176,3 +176,21 @@ def test_a_file_without_chosen_services_does_not_empty_the_stack(client, folder,
         assert main(command, client.connect) == 6
         assert "--profile NAME" in capsys.readouterr().err
     assert _services(client) == ["shop_web"]
+
+
+def test_what_replace_removes_is_said_first(client, folder, capsys):
+    (folder / "compose.yaml").write_text(WEB)
+    assert main(["deploy", "-d"], client.connect) == 0
+    (folder / "compose.yaml").write_text("services: {api: {image: x}}")
+    capsys.readouterr()
+    assert main(["deploy", "-d", "--replace"], client.connect) == 0
+    assert capsys.readouterr().err.startswith("removing what is no longer in the file: shop_web")
+
+
+def test_a_service_that_is_removed_for_its_profile_is_said_so(client, folder, capsys):
+    (folder / "compose.yaml").write_text("services: {a: {image: x}, b: {image: x, profiles: [p]}}")
+    assert main(["deploy", "-d", "--profile", "p"], client.connect) == 0
+    assert main(["deploy", "-d"], client.connect) == 0
+    said = capsys.readouterr().err
+    assert "removing services whose profile is not chosen with --profile: shop_b" in said
+    assert "no longer in the file" not in said
