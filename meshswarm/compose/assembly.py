@@ -49,7 +49,7 @@ class Assembler:
         self._read = read
         self._directory = directory
         self._parsed: dict[Origin, tuple[Node, ...]] = {}
-        self._extendable: dict[tuple[str, int], yaml_source.Mapping] = {}
+        self._extendable: dict[tuple[str, Variables], yaml_source.Mapping] = {}
         self._size = 0
 
     def parsed(self, data: bytes, path: str, origin: Origin) -> ComposeFile:
@@ -264,13 +264,13 @@ class Assembler:
 
     def _services_in(self, path: str, asked: Node, variables: Variables) -> yaml_source.Mapping:
         """Return the services of another file. Only extended services are used."""
-        known = self._extendable.get((path, id(variables)))
+        known = self._extendable.get((path, variables))
         if known is not None:
             return known
         for root in self._file(path, asked, posixpath.dirname(path)).roots:
             services = _value(expanded(root, variables), "services")
             if isinstance(services, yaml_source.Mapping):
-                self._extendable[path, id(variables)] = services
+                self._extendable[path, variables] = services
                 return services
         raise self._stop(asked, "that file has no `services`")
 

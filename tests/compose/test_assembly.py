@@ -255,3 +255,17 @@ def test_a_dependency_of_another_profile_is_told_with_it():
         project({"compose.yml": text}, profiles=("p",)).spec.services[0].depends_on[0].condition
         is Condition.STARTED
     )
+
+
+def test_included_projects_extend_one_file_with_their_own_variables():
+    numbers = range(190)
+    files = {
+        "compose.yml": f"include: {[f'{number}/compose.yml' for number in numbers]}",
+        "base.yml": "services: {base: {image: 'x:$TAG'}}",
+    }
+    service = "{extends: {file: ../base.yml, service: base}}"
+    for number in numbers:
+        files[f"{number}/compose.yml"] = f"services: {{s{number}: {service}}}"
+        files[f"{number}/.env"] = f"TAG={number}"
+    images = {name: task.image for name, task in services(files).items()}
+    assert images == {f"p_s{number}": f"x:{number}" for number in numbers}
