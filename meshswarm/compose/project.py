@@ -79,13 +79,18 @@ def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read)
     named = asked.env_files or tuple(filter(None, environment.get(ENV_FILES, "").split(",")))
     env_files = tuple(_absolute(here, path) for path in named)
     paths = [path if path == STANDARD_INPUT else _absolute(here, path) for path in asked.files]
+    values: Mapping[str, str] = environment
     if not paths:
-        paths = _from_environment(here, environment, env_files, read) or _found_above(here, read)
+        values = _variables_here(here, environment, env_files, read)
+        paths = _from_environment(here, values) or _found_above(here, read)
     files = tuple(_source(path, here, read) for path in paths)
     first = files[0].path
+    directory = here if first == STANDARD_INPUT else posixpath.dirname(first)
+    if directory != here and not env_files:
+        environment = values  # as in Compose, `.env` of this folder wins over that of the project
     return Project(
         files=files,
-        directory=here if first == STANDARD_INPUT else posixpath.dirname(first),
+        directory=directory,
         environment=environment,
         name=asked.name,
         env_files=env_files,
@@ -116,14 +121,19 @@ def _absolute(here: str, path: str) -> str:
     return posixpath.normpath(posixpath.join(here, path))
 
 
-def _from_environment(
+def _variables_here(
     here: str, environment: Mapping[str, str], env_files: Sequence[str], read: Read
-) -> list[str]:
-    """Return the files that COMPOSE_FILE names, in the environment or in `.env`."""
+) -> Mapping[str, str]:
+    """Return the variables of the process, with those of `env_files` or of `.env` in `here`."""
     report = Report(".env")
     asking = Project(files=(), directory=here, environment=environment, env_files=tuple(env_files))
     values = variables_of(asking, read, report).values
     report.raise_faults()
+    return values
+
+
+def _from_environment(here: str, values: Mapping[str, str]) -> list[str]:
+    """Return the files that COMPOSE_FILE names."""
     separator = values.get("COMPOSE_PATH_SEPARATOR") or ":"
     return [
         path if path == STANDARD_INPUT else _absolute(here, path)

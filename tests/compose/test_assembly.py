@@ -269,3 +269,16 @@ def test_included_projects_extend_one_file_with_their_own_variables():
         files[f"{number}/.env"] = f"TAG={number}"
     images = {name: task.image for name, task in services(files).items()}
     assert images == {f"p_s{number}": f"x:{number}" for number in numbers}
+
+
+@pytest.mark.parametrize(
+    ("asked", "name", "image"),
+    [({}, "photos_a", "here-there"), ({"files": ("sub/a.yml",)}, "sub_a", "there-there")],
+)
+def test_dotenv_of_this_folder_wins_unless_the_file_is_named(asked, name, image):
+    files = {
+        ".env": "COMPOSE_FILE=sub/a.yml\nCOMPOSE_PROJECT_NAME=photos\nA=here",
+        "sub/.env": "A=there\nB=there",
+        "sub/a.yml": "services: {a: {image: $A-$B}}",
+    }
+    assert services(files, **asked)[name].image == image
