@@ -189,10 +189,16 @@ class Assembler:
             if path == "/dev/null":
                 continue
             place = posixpath.normpath(posixpath.join(start, path))
-            data = self._read(place)
+            shown = posixpath.relpath(place, self._directory)
+            try:
+                data = self._read(place)
+            except OSError as error:
+                if isinstance(error, IsADirectoryError) and not named:
+                    continue
+                message = f"`{shown}` cannot be read: {error.strerror or error}"
+                raise self._stop(item, message, "include") from error
             if data is None and named:
                 raise self._stop(item, f"there is no file `{path}`", "include")
-            shown = posixpath.relpath(place, self._directory)
             found |= dotenv.parse(data or b"", self._report, file=shown, outer=outer, before=found)
         return Variables({**found, **outer.values}, outer.budget)
 

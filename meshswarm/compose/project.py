@@ -107,7 +107,9 @@ def variables_of(project: Project, read: Read, report: Report) -> Variables:
         try:
             data = read(path)
         except OSError as error:
-            report.fault(0, "", f"cannot be read: {error}", file=shown)
+            # A folder `.env` is usually a virtual environment of Python. Compose skips it too.
+            if project.env_files or not isinstance(error, IsADirectoryError):
+                report.fault(0, "", f"cannot be read: {error}", file=shown)
             continue
         if data is None:
             if project.env_files:

@@ -282,3 +282,12 @@ def test_dotenv_of_this_folder_wins_unless_the_file_is_named(asked, name, image)
         "sub/a.yml": "services: {a: {image: $A-$B}}",
     }
     assert services(files, **asked)[name].image == image
+
+
+def test_a_folder_called_dotenv_is_skipped_unless_it_is_named():
+    """Python's virtual environments often have this name."""
+    files = {".env/pyvenv.cfg": "", "a.yml": "services: {a: {image: x}}"}
+    assert list(services(files | {"compose.yml": "include: [a.yml]"})) == ["p_a"]
+    named = files | {"compose.yml": "include: [{path: a.yml, env_file: .env}]"}
+    assert "`.env` cannot be read" in faults(named)[0]
+    assert "cannot be read" in faults(files, files=("a.yml",), env_files=(".env",))[0]
