@@ -83,7 +83,7 @@ def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read)
     if not paths:
         values = _variables_here(here, environment, env_files, read)
         paths = _from_environment(here, values) or _found_above(here, read)
-    files = tuple(_source(path, here, read) for path in paths)
+    files = tuple(file for path in paths for file in _sources(path, here, read))
     first = files[0].path
     directory = here if first == STANDARD_INPUT else posixpath.dirname(first)
     if directory != here and not env_files:
@@ -146,13 +146,20 @@ def _from_environment(here: str, values: Mapping[str, str]) -> list[str]:
 
 def _found_above(here: str, read: Read) -> list[str]:
     for directory in _upwards(here):
-        if (first := _in(directory, NAMES, read)) is not None:
-            second = _in(directory, OVERRIDES, read)
-            return [first] if second is None else [first, second]
+        if found := _default_files(directory, read):
+            return found
     raise NotFound(
         f"there is no Compose file in {here}, nor in a folder above it",
         hint="go to the project's folder, or name the file: meshswarm deploy -f FILE",
     )
+
+
+def _default_files(directory: str, read: Read) -> list[str]:
+    """Return the Compose file of a folder and its override file, as far as they exist."""
+    if (first := _in(directory, NAMES, read)) is None:
+        return []
+    second = _in(directory, OVERRIDES, read)
+    return [first] if second is None else [first, second]
 
 
 def _upwards(directory: str) -> Iterator[str]:
@@ -174,21 +181,21 @@ def _in(directory: str, names: Sequence[str], read: Read) -> str | None:
     return None
 
 
-def _source(path: str, here: str, read: Read) -> SourceFile:
-    """Read a file, or the Compose file in a folder."""
+def _sources(path: str, here: str, read: Read) -> list[SourceFile]:
+    """Read a file, or the Compose file in a folder with its override file."""
     shown = path if path == STANDARD_INPUT else posixpath.relpath(path, here)
     shown = path if shown.startswith("../../") else shown
     try:
         data = read(path)
     except IsADirectoryError:
-        inner = _in(path, NAMES, read)
-        if inner is None:
+        inner = _default_files(path, read)
+        if not inner:
             raise NotFound(
                 f"there is no Compose file in {shown}", hint=f"it is called {' or '.join(NAMES)}"
             ) from None
-        return _source(inner, here, read)
+        return [file for one in inner for file in _sources(one, here, read)]
     except OSError as error:
         raise Invalid(f"cannot read {shown}: {error.strerror}") from error
     if data is None:
         raise NotFound(f"there is no file {shown}", hint="name the Compose file to deploy")
-    return SourceFile(shown=shown, path=path, data=data)
+    return [SourceFile(shown=shown, path=path, data=data)]

@@ -291,3 +291,12 @@ def test_a_folder_called_dotenv_is_skipped_unless_it_is_named():
     named = files | {"compose.yml": "include: [{path: a.yml, env_file: .env}]"}
     assert "`.env` cannot be read" in faults(named)[0]
     assert "cannot be read" in faults(files, files=("a.yml",), env_files=(".env",))[0]
+
+
+def test_a_folder_is_read_with_its_override_file():
+    files = {
+        "shop/compose.yml": "services: {a: {image: base}}",
+        "shop/compose.override.yml": "services: {a: {image: later}}",
+    }
+    assert services(files, files=("shop",))["shop_a"].image == "later"
+    assert services(files, files=("shop/compose.yml",))["shop_a"].image == "base"
