@@ -23,6 +23,12 @@ Read = Callable[[str], bytes | None]
 MAX_FILES = 200
 """The largest number of files that `include` and `extends` may add to a project."""
 
+MAX_INCLUDES = 1_000
+"""The largest number of `include` entries. Those of a file count each time that it is included."""
+
+MAX_EXTENDS = 100
+"""The length of the longest chain of `extends`."""
+
 _SECTIONS = ("services", "jobs", "volumes", "networks", "secrets", "configs", "models")
 """The sections that an included file adds to."""
 
@@ -51,6 +57,7 @@ class Assembler:
         self._parsed: dict[Origin, tuple[Node, ...]] = {}
         self._extendable: dict[tuple[str, Variables], yaml_source.Mapping] = {}
         self._size = 0
+        self._includes = 0
 
     def parsed(self, data: bytes, path: str, origin: Origin) -> ComposeFile:
         """Return the file with its documents.
@@ -159,6 +166,10 @@ class Assembler:
         self, item: Node, variables: Variables, includers: tuple[str, ...]
     ) -> yaml_source.Mapping:
         """Load an entry of `include` as a project of its own, in its own folder."""
+        self._includes += 1
+        if self._includes > MAX_INCLUDES:
+            message = f"files are included more than {MAX_INCLUDES} times; include each file once"
+            raise self._stop(item, message, "include")
         start = item.origin.directory or self._directory
         paths = self._paths(item, "path")
         if not paths:
@@ -262,6 +273,9 @@ class Assembler:
         if (file, wanted) in chain:
             circle = " -> ".join([name for _, name in chain] + [wanted])
             raise self._stop(extends, f"services extend each other: {circle}", path)
+        if len(chain) > MAX_EXTENDS:
+            message = f"has more than {MAX_EXTENDS} levels; extend the base service directly"
+            raise self._stop(extends, message, path)
         found = self._extended(base, services, variables, (*chain, (file, wanted)))
         found = merging.without_marks(found)
         if isinstance(_value(service, "gpus"), yaml_source.Sequence):

@@ -300,3 +300,15 @@ def test_a_folder_is_read_with_its_override_file():
     }
     assert services(files, files=("shop",))["shop_a"].image == "later"
     assert services(files, files=("shop/compose.yml",))["shop_a"].image == "base"
+
+
+def test_a_very_long_chain_of_extends_is_refused():
+    chain = "".join(f"  s{number}: {{extends: s{number + 1}}}\n" for number in range(3000))
+    [fault] = faults({"compose.yml": f"services:\n{chain}  s3000: {{image: x}}"})
+    assert "more than 100 levels" in fault
+
+
+def test_includes_that_multiply_are_refused():
+    files = {f"{level}.yml": f"include: [{level + 1}.yml, {level + 1}.yml]" for level in range(12)}
+    [fault] = faults(files | {"12.yml": "services: {}"}, files=("0.yml",))
+    assert "files are included more than 1000 times" in fault
