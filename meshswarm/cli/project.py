@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from meshswarm.model.stack import StackSpec
     from meshswarm.store.view import View
 
+MAX_READ_BYTES = 16 << 20
+"""The most that is read of any file, to bound memory. Each kind of file has a lower limit."""
+
 File = Annotated[
     str | None,
     typer.Argument(
@@ -106,15 +109,23 @@ def load_stack(file: Path, name: str | None) -> "Loaded":
 
 
 def read(path: str) -> bytes | None:
-    """Return the bytes of the file, or None if it does not exist."""
+    """Return the bytes of the file, or None if it does not exist.
+
+    :raises OSError: if the file cannot be read, or has more than `MAX_READ_BYTES`.
+    """
     import sys
 
     if path == "-":
-        return sys.stdin.buffer.read()
-    try:
-        return Path(path).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
-        return None
+        data = sys.stdin.buffer.read(MAX_READ_BYTES + 1)
+    else:
+        try:
+            with Path(path).open("rb") as file:
+                data = file.read(MAX_READ_BYTES + 1)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+    if len(data) > MAX_READ_BYTES:
+        raise OSError(f"it has more than {MAX_READ_BYTES >> 20} MiB")
+    return data
 
 
 # --- before a deploy ----------------------------------------------------------------------------

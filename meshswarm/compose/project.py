@@ -195,7 +195,7 @@ def _sources(path: str, here: str, read: Read) -> list[SourceFile]:
             ) from None
         return [file for one in inner for file in _sources(one, here, read)]
     except OSError as error:
-        raise Invalid(f"cannot read {shown}: {error.strerror}") from error
+        raise Invalid(f"cannot read {shown}: {error.strerror or error}") from error
     if data is None:
         raise NotFound(f"there is no file {shown}", hint="name the Compose file to deploy")
     return [SourceFile(shown=shown, path=path, data=data)]

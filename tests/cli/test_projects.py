@@ -194,3 +194,11 @@ def test_a_service_that_is_removed_for_its_profile_is_said_so(client, folder, ca
     said = capsys.readouterr().err
     assert "removing services whose profile is not chosen with --profile: shop_b" in said
     assert "no longer in the file" not in said
+
+
+def test_a_huge_file_is_refused_without_reading_all_of_it(client, folder, capsys):
+    (folder / "compose.yaml").write_text("services: {web: {image: x, env_file: dump}}")
+    with (folder / "dump").open("wb") as file:
+        file.truncate(64 << 20)
+    assert main(["deploy", "-d"], client.connect) == 3
+    assert "`dump` cannot be read: it has more than 16 MiB" in capsys.readouterr().err
