@@ -272,9 +272,7 @@ def _for_docker(stack: _Stack, section: Section, task: TaskSpec) -> TaskSpec:
             image = image_builds.image_of(section, stack.name)
             task = evolve(task, image=image, pull_policy=image_builds.POLICY)
         else:
-            section.cursor.fault(
-                "needs an `image`; or `x-meshswarm: {runtime: process}` to run it without one"
-            )
+            image_builds.report_missing(section)
     elif "build" in section.places:
         section.at("build").warn("nothing is built here: the image of that name is used")
     if "image" in section.values and task.image and task.image.split() != [task.image]:

@@ -40,13 +40,23 @@ class Cursor:
 
     def fault(self, message: str, *, is_cause: bool = False) -> None:
         """Report an error at this place. With `is_cause`, other errors may result from it."""
+        message = self._with_unset(message)
         self.session.report.fault(
             self.line, self.path, message, file=self.node.origin.file, is_cause=is_cause
         )
 
     def cannot_run(self, message: str) -> None:
         """Report that Compose accepts the value here, but that it cannot be deployed."""
+        message = self._with_unset(message)
         self.session.report.cannot_run(self.line, self.path, message, file=self.node.origin.file)
+
+    def _with_unset(self, message: str) -> str:
+        """Return the error message with the unset variables of the value, its likeliest cause."""
+        node = self.node
+        if not isinstance(node, yaml_source.Scalar) or node.error or not node.unset:
+            return message
+        advice = "is not set: set it" if len(node.unset) == 1 else "are not set: set them"
+        return f"{message} ({', '.join(node.unset):.200} {advice} in the environment or in `.env`)"
 
     def not_in_compose(self, message: str) -> None:
         """Report that Compose refuses the value here, although it can be deployed."""

@@ -80,6 +80,16 @@ def image_of(service: Section, stack: str) -> str:
     return f"{stack}-{service.cursor.path.rpartition('.')[2]}".lower()
 
 
+def report_missing(service: Section) -> None:
+    """Report that a service has neither an image nor `build`."""
+    if empty := (service.cursor.entries() or {}).get("image"):
+        empty.fault("is empty; name the image to run")
+    else:
+        service.cursor.fault(
+            "needs an `image`; or `x-meshswarm: {runtime: process}` to run it without one"
+        )
+
+
 def pull_policy(service: Section) -> str:
     """Return when the image of a service is pulled. Intervals are in seconds: `every_3600s`."""
     policy: str = service.get("pull_policy", "missing")

@@ -312,3 +312,16 @@ def test_includes_that_multiply_are_refused():
     files = {f"{level}.yml": f"include: [{level + 1}.yml, {level + 1}.yml]" for level in range(12)}
     [fault] = faults(files | {"12.yml": "services: {}"}, files=("0.yml",))
     assert "files are included more than 1000 times" in fault
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        "{image: $WHERE}",
+        "{image: x, volumes: ['$WHERE:/data']}",
+        "{image: x, deploy: {placement: {constraints: [node.hostname == $WHERE]}}}",
+    ],
+)
+def test_an_error_names_the_unset_variable_in_its_value(service):
+    [fault] = faults({"compose.yml": f"services: {{a: {service}}}"})
+    assert fault.endswith("(WHERE is not set: set it in the environment or in `.env`)")
