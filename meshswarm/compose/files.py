@@ -196,7 +196,10 @@ def _read(place: Cursor, path: str, read: Read) -> bytes | None:
         place.cannot_run(f"`{shown}` cannot be read: {error}")
         return None
     if data is None:
-        place.cannot_run(f"there is no file `{shown}`")
+        place.cannot_run(
+            f"there is no file `{shown}`; make it, or write `external: true` "
+            "in place of `file` if the cluster has the content"
+        )
     return data
 
 

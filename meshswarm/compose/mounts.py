@@ -117,6 +117,8 @@ def _is_made(source: str, *, read_only: bool) -> bool:
 
 def _check_options(options: list[str], *, is_bind: bool) -> None:
     for option in options:
+        if option.startswith("/"):
+            raise NotRunnable(f"`{option:.40}` is a third path; write [SOURCE:]TARGET[:OPTIONS]")
         if option not in _OPTIONS and option not in _NO_EFFECT:
             raise NotRunnable(f"there is no option `{option:.40}`, only {', '.join(_OPTIONS)}")
         if is_bind and option == "nocopy":

@@ -180,9 +180,12 @@ def constraint(text: str) -> Constraint:
             f"`{text:.80}` is not a constraint; write `node.labels.disk == ssd` or with `!=`"
         )
     key, comparison, value = found.groups()
+    if not value:
+        raise NotRunnable(f"`{key:.80}` needs a value after `{comparison}`")
     if not _CONSTRAINT_VALUE.fullmatch(value):
         raise NotRunnable(
-            f"the value `{value:.80}` is empty, or has a character that is not allowed"
+            f"the value `{value:.80}` has a character that is not allowed; "
+            "use letters, digits, spaces and :-_.*()?+[]\\^$|/"
         )
     known = _constraint_key(key)
     if known == "node.ip":

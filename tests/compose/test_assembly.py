@@ -325,3 +325,17 @@ def test_includes_that_multiply_are_refused():
 def test_an_error_names_the_unset_variable_in_its_value(service):
     [fault] = faults({"compose.yml": f"services: {{a: {service}}}"})
     assert fault.endswith("(WHERE is not set: set it in the environment or in `.env`)")
+
+
+@pytest.mark.parametrize(
+    ("attribute", "way_out"),
+    [
+        ("secrets: [key]", "make it, or write `external: true`"),
+        ("volumes: ['/a:/b:/c']", "write [SOURCE:]TARGET[:OPTIONS]"),
+        ("deploy: {placement: {constraints: ['node.id ==']}}", "needs a value after `==`"),
+        ("deploy: {placement: {constraints: ['node.id == a!']}}", "use letters, digits"),
+    ],
+)
+def test_a_refusal_has_a_way_out(attribute, way_out):
+    text = f"services: {{a: {{image: x, {attribute}}}}}\nsecrets: {{key: {{file: key}}}}"
+    assert way_out in faults({"compose.yml": text})[0]
