@@ -1,5 +1,6 @@
 """Find the images that must be built, with their names and the commands that build them."""
 
+import posixpath
 import shlex
 from typing import Any
 
@@ -10,6 +11,9 @@ from meshswarm.compose.cursor import Cursor, Section
 
 POLICY = "build"
 """The `pull_policy` of an image that no registry has."""
+
+_IN_COMMAND = frozenset({"context", "dockerfile", "target", "network", "platforms", "args"})
+"""The attributes of `build` that the suggested command has. It names the others in a comment."""
 
 
 @frozen(kw_only=True)
@@ -123,8 +127,32 @@ def _command(service: Section, stack: str) -> str:
     options = build if isinstance(build, dict) else {"context": build}
     words = ["docker", "build", "-t", image_of(service, stack)]
     context = str(options.get("context") or ".")
-    if "dockerfile" in options:
-        words += ["-f", f"{context.rstrip('/')}/{options['dockerfile']}"]
-    if "target" in options:
-        words += ["--target", str(options["target"])]
-    return shlex.join([*words, context])
+    is_remote = "://" in context or context.startswith("git@")
+    if not is_remote:
+        context = _from_project(service.at("build"), context)
+    if file := options.get("dockerfile"):
+        words += ["-f", file if is_remote else posixpath.join(context, file)]
+    for key in ("target", "network"):
+        if options.get(key):
+            words += [f"--{key}", options[key]]
+    if platforms := options.get("platforms"):
+        words += ["--platform", ",".join(platforms)]
+    for name, written in options.get("args", {}).items():
+        value = service.cursor.session.variables.get(name) if written is None else written
+        if value is not None:
+            words += ["--build-arg", f"{name}={value}"]
+    others = ", ".join(sorted(options.keys() - _IN_COMMAND))
+    return shlex.join([*words, context]) + (f"  # add the options for: {others}" if others else "")
+
+
+def _from_project(place: Cursor, context: str) -> str:
+    """Return the path of a build's context from the project directory.
+
+    An included or extended file may be in another folder.
+    """
+    if place.kind == "a mapping":
+        place = (place.entries() or {}).get("context", place)
+    start = place.session.directory
+    if place.directory == start or context.startswith(("/", "~")):
+        return context
+    return f"./{posixpath.relpath(posixpath.join(place.directory, context), start)}"

@@ -339,3 +339,23 @@ def test_an_error_names_the_unset_variable_in_its_value(service):
 def test_a_refusal_has_a_way_out(attribute, way_out):
     text = f"services: {{a: {{image: x, {attribute}}}}}\nsecrets: {{key: {{file: key}}}}"
     assert way_out in faults({"compose.yml": text})[0]
+
+
+@pytest.mark.parametrize(
+    ("build", "rest"),
+    [
+        (".", "./sub"),
+        ("{args: [A=b c, B, C]}", "--build-arg 'A=b c' --build-arg B=1 ./sub"),
+        ("{context: /src, dockerfile: /Live}", "-f /Live /src"),
+        ("{context: 'git@host:a.git', dockerfile: Live}", "-f Live git@host:a.git"),
+        (
+            "{platforms: [linux/arm64], network: host}",
+            "--network host --platform linux/arm64 ./sub",
+        ),
+        ("{ssh: [default]}", "./sub  # add the options for: ssh"),
+    ],
+)
+def test_the_build_command_builds_what_the_file_says(build, rest):
+    files = {"compose.yml": "include: [sub/a.yml]", ".env": "B=1"}
+    [found] = project(files | {"sub/a.yml": f"services: {{a: {{build: {build}}}}}"}).builds
+    assert found.command == f"docker build -t p-a {rest}"
