@@ -16,6 +16,9 @@ ACTIONS = {"created": "create", "removed": "remove"}
 
 UNCHANGED = "unchanged"
 
+DEPENDENCY = Change(field="dependency", verb="changed")
+"""The reason for the restart of a service that follows the updates of another one."""
+
 
 @frozen(kw_only=True)
 class PlannedTask:
@@ -78,21 +81,20 @@ def plan_of(
 
     `after` is the view with the new stack, and `effects` are the changes in it.
     """
-    changed = [
-        (name, ACTIONS.get(effect, "change")) for name, effect in effects if effect != UNCHANGED
-    ]
+    changed = [(name, effect) for name, effect in effects if effect != UNCHANGED]
     return StackPlan(
         stack=stack,
         services=tuple(
-            _service(name, action, before, after, forecasts.get(name)) for name, action in changed
+            _service(name, effect, before, after, forecasts.get(name)) for name, effect in changed
         ),
         unchanged=sum(effect == UNCHANGED for _, effect in effects),
     )
 
 
 def _service(
-    name: str, action: str, before: View, after: View, forecast: ServiceForecast | None
+    name: str, effect: str, before: View, after: View, forecast: ServiceForecast | None
 ) -> PlannedService:
+    action = ACTIONS.get(effect, "change")
     old, new = before.service_named(name), after.service_named(name)
     tasks = () if forecast is None or action == "remove" else _tasks(forecast)
     if old is None or new is None:
@@ -101,7 +103,7 @@ def _service(
     return PlannedService(
         name=name,
         action=action,
-        changes=changes_of(old.spec, new.spec),
+        changes=changes_of(old.spec, new.spec) + ((DEPENDENCY,) if effect == "restarted" else ()),
         replaced=replaced,
         at_once=new.spec.update.parallelism if replaced else 0,
         order=new.spec.update.order.value if replaced else None,

@@ -199,3 +199,20 @@ def test_what_is_planned_is_what_a_deploy_does(before, after):
         stay = [node for _, node in was.values()]
         planned_loads = Counter([*stay, *(foreseen[slot] for slot in new)])
         assert sorted(planned_loads.values()) == sorted(Counter([*stay, *new.values()]).values())
+
+
+def test_a_restart_with_a_dependency_has_its_reason(project, capsys):
+    text = """
+services:
+  db: {command: 'serve %s', x-meshswarm: {runtime: process}}
+  web:
+    command: serve
+    scale: 2
+    x-meshswarm: {runtime: process}
+    depends_on: {db: {condition: service_started, restart: true}}
+"""
+    project.deploy(text % "a")
+    planned = {one["name"]: one for one in project.plan(text % "b", capsys)["services"]}
+    assert planned["shop_web"]["replaced"] == 2
+    assert project.run("plan", text % "b") == 0
+    assert "change shop_web\n  dependency changed\n" in capsys.readouterr().out
