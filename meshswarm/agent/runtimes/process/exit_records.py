@@ -88,7 +88,7 @@ def held_of(task_dir: TaskDir, life: Life, record: Record | None) -> Held:
         state=HeldState.RUNNING if running else HeldState.CREATED,
         started_at_ms=life.started_at_ms if running else None,
         health=life.health or (Health.STARTING if running and checked else Health.NONE),
-        published=launch_spec.published(spec.ports),
+        published=launch_spec.published(spec, life.free_ports),
         address=probes.LOOPBACK,
         grace_s=spec.stop_grace_period_s,
         stop_after_s=spec.stop_after_s,

@@ -10,7 +10,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -21,6 +21,7 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import STREAMS, RuntimeFailure, Stats
 from meshswarm.agent.runtimes.process import cgroup, exit_records, launch_spec
 from meshswarm.agent.runtimes.process.fork_client import Spawner
+from meshswarm.agent.runtimes.process.free_ports import FreePorts
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir
 from meshswarm.agent.state_keys import StateKeys
@@ -66,6 +67,7 @@ class ProcessHost:
 
     def __init__(self, root: Path, owner: Owner, files: FilesRoot, keys: StateKeys) -> None:
         self.spawner = Spawner()
+        self.free_ports = FreePorts()
         self._root = root
         self._owner = owner
         self._files = files
@@ -119,9 +121,10 @@ class ProcessHost:
         if record is None:
             raise RuntimeFailure(Reason.START_FAILED, f"{task_dir.path} has no readable record")
         if task_dir.life().boot_id is None:
-            launch_spec.check_ports(record.assignment.spec)
+            free_ports = self.free_ports.choose(task_id, record.assignment.spec)
+            launch_spec.check_ports(record.assignment.spec, free_ports)
             with disk_failures(Reason.START_FAILED):
-                self._spawn(task_dir, record.assignment)
+                self._spawn(task_dir, record.assignment, free_ports)
         return self.look(task_id)
 
     def look(self, task_id: TaskId) -> Found:
@@ -155,6 +158,7 @@ class ProcessHost:
         return [self._ended(task_id) for task_id in task_ids]
 
     def _ended(self, task_id: TaskId) -> Held:
+        self.free_ports.release(task_id)
         task_dir = self.dir(task_id)
         life = task_dir.life()
         record = self.record(task_id)
@@ -186,16 +190,22 @@ class ProcessHost:
         with disk_failures(Reason.STOP_FAILED):
             cgroup.remove(task_dir.cgroups())
             task_dir.remove()
+        self.free_ports.release(task_id)
         self._records.pop(task_id, None)
         self._keepers.pop(task_id, None)
 
-    def _spawn(self, task_dir: TaskDir, assignment: Assignment) -> None:
+    def _spawn(
+        self, task_dir: TaskDir, assignment: Assignment, free_ports: Mapping[int, int]
+    ) -> None:
         launch = launch_spec.launch(
             assignment,
             node_name=self._owner.node_name,
             files=self._files.files(RuntimeKind.PROCESS, task_dir.task_id),
             cgroups=self._make_cgroups(assignment),
+            free_ports=free_ports,
         )
+        for target, free in free_ports.items():
+            task_dir.note(f"port {target} {free}")
         task_dir.note_cgroups(launch.cgroup_files)
         task_dir.note(f"starting {procfs.boot_id()} {time.time_ns() // 1_000_000}")
         with contextlib.ExitStack() as stack:
@@ -241,6 +251,7 @@ class ProcessHost:
             node_name=self._owner.node_name,
             files=self._files.files(RuntimeKind.PROCESS, task_id),
             cgroups=tuple(self.dir(task_id).cgroups()) if is_limited else (),
+            free_ports=self.dir(task_id).life().free_ports,
         )
         return evolve(launch, argv=tuple(argv))
 

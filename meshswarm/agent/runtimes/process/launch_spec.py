@@ -8,7 +8,7 @@ import os
 import pwd
 import signal
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from attrs import frozen
@@ -90,23 +90,28 @@ def check(spec: TaskSpec) -> None:
                 f"a plain process needs a plain file name as target, not {use.target}",
             )
     for port in spec.ports:
-        if port.published not in (0, port.target):
+        if port.published not in (0, port.target) and not port.is_ingress:
             raise RuntimeFailure(
                 Reason.CREATE_FAILED,
                 f"a plain process listens by itself: port {port.target} cannot be published "
-                f"as {port.published}",
+                f"as {port.published}, except with `mode: ingress`",
             )
     stop_signal(spec)
     user_of(spec)
 
 
 def launch(
-    assignment: Assignment, *, node_name: str, files: Path, cgroups: tuple[Path, ...] = ()
+    assignment: Assignment,
+    *,
+    node_name: str,
+    files: Path,
+    cgroups: tuple[Path, ...] = (),
+    free_ports: Mapping[int, int] | None = None,
 ) -> Launch:
     """Return the command of a task, with its environment, user and directory. The spec's
-    environment replaces variables that we add.
+    environment replaces variables that we add, except for its `port_variables`.
 
-    `files` is the directory of the task's configs and secrets.
+    `files` is the directory of the task's configs and secrets. `free_ports` are by target port.
     """
     task, spec = assignment.task, assignment.spec
     kinds = [kind for kind in FileKind if any(use.kind is kind for use in spec.files)]
@@ -119,9 +124,11 @@ def launch(
         **variables_of(task.devices),
         **{f"MESHSWARM_{k.value.upper()}S_DIR": str(files / f"{k.value}s") for k in kinds},
     }
+    free = free_ports or {}
+    ports = {name: str(free.get(target, target)) for name, target in spec.port_variables.items()}
     return Launch(
         argv=(spec.entrypoint or ()) + (spec.command or ()),
-        environment=environment | dict(spec.environment),
+        environment=environment | dict(spec.environment) | ports,
         working_dir=spec.working_dir or "/",
         user=user_of(spec),
         cgroups=cgroups,
@@ -166,19 +173,21 @@ def user_of(spec: TaskSpec) -> User | None:
     return User(uid=uid, gid=gid, groups=tuple(groups))
 
 
-def published(ports: tuple[Port, ...]) -> tuple[str, ...]:
+def published(spec: TaskSpec, free_ports: Mapping[int, int]) -> tuple[str, ...]:
     """Return where the ports can be reached. The process itself listens on them."""
-    return tuple(
-        f"{port.host_ip or '0.0.0.0'}:{port.target}->{port.target}/{port.protocol.value}"
-        for port in ports
+    unpublished = sorted(set(spec.port_variables.values()) - {port.target for port in spec.ports})
+    texts = (
+        f"{port.host_ip or '0.0.0.0'}:{free_ports.get(port.target, port.target)}->{port.inside}"
+        for port in (*spec.ports, *(Port(target=target) for target in unpublished))
     )
+    return tuple(dict.fromkeys(texts))
 
 
-def check_ports(spec: TaskSpec) -> None:
-    """Raise PORT_IN_USE if the task could not listen on its ports."""
+def check_ports(spec: TaskSpec, free_ports: Mapping[int, int]) -> None:
+    """Raise PORT_IN_USE if the task could not listen on its fixed ports."""
     for port in spec.ports:
         kind = socket.SOCK_STREAM if port.protocol is Protocol.TCP else socket.SOCK_DGRAM
-        if port.protocol is Protocol.SCTP:
+        if port.protocol is Protocol.SCTP or port.target in free_ports:
             continue
         family = socket.AF_INET6 if ":" in port.host_ip else socket.AF_INET
         with contextlib.closing(socket.socket(family, kind)) as trial:

@@ -107,6 +107,7 @@ class ProcessRuntime:
             for task_id in list(self._pidfds):
                 self._unwatch(task_id)
             self._host.spawner.close()
+            self._host.free_ports.close()
 
     async def version(self) -> str:
         """Return the kernel's release. This runtime is always available."""

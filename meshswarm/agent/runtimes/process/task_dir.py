@@ -3,6 +3,7 @@
 record.cbor   the assignment, with our cluster and node; written when it is prepared, encrypted
 launch.json   the cgroups of the task; earlier releases also kept its command and environment here
 life          lines appended as it happens, each in one write:
+                  port TARGET FREE            by the agent, for each free port that it chose
                   starting BOOT_ID AT_MS      by the agent, before anything is started
                   keeper PID START            by the keeper
                   task PID START              by the command's process, just before it executes
@@ -14,13 +15,14 @@ life          lines appended as it happens, each in one write:
 stdout stderr  what the task wrote; beside each, in NAME.times, when
 """
 
+import contextlib
 import json
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm import codec
 from meshswarm.agent.runtimes.procfs import Mark
@@ -57,6 +59,8 @@ class Life:
     had_memory: bool = False
     """Whether it is certain that the task did not end because memory ran out."""
     exit_code: int | None = None
+    free_ports: Mapping[int, int] = Factory(dict)
+    """The port on which the task listens in place of each target port."""
 
     @property
     def is_settled(self) -> bool:
@@ -147,7 +151,7 @@ def life_of(text: str) -> Life:
 
 
 def _with_line(life: Life, words: list[str]) -> Life:
-    try:
+    with contextlib.suppress(ValueError):
         match words:
             case ["starting", boot_id, at_ms]:
                 return evolve(life, boot_id=boot_id, started_at_ms=int(at_ms))
@@ -163,7 +167,6 @@ def _with_line(life: Life, words: list[str]) -> Life:
                 return evolve(life, had_memory=True)
             case ["exit", code]:
                 return evolve(life, exit_code=int(code))
-            case _:
-                return life
-    except ValueError:
-        return life
+            case ["port", target, free]:
+                return evolve(life, free_ports={**life.free_ports, int(target): int(free)})
+    return life
