@@ -5,6 +5,9 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
+import dns.edns
+import dns.message
+import dns.rrset
 from attrs import evolve
 
 from meshswarm import codec, pasted_line
@@ -39,6 +42,7 @@ from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.view import Table, View
 from meshswarm.store.view_encoding import encode_view
 from tests.cluster import journal_world
+from tests.support import names
 from tests.support.builders import commit, service_spec
 
 LIMITS = MeshLimits()
@@ -189,6 +193,18 @@ def _line_seeds() -> list[bytes]:
     return [payload, *(line.encode() for line in lines)]
 
 
+def _dns_seeds() -> list[bytes]:
+    options = [dns.edns.ECSOption("10.0.0.0", 24), dns.edns.EDEOption(0, "text")]
+    with_record = dns.message.from_wire(names.query("web"))
+    with_record.additional.append(dns.rrset.from_text("web.", 0, "IN", "SRV", "1 1 80 web."))
+    return [
+        *(names.query(name) for name in ("web", "many", "unknown", "example.org")),
+        names.query("many", use_edns=0, payload=4_096, options=options),
+        names.query("1.1.0.10.in-addr.arpa", "PTR"),
+        with_record.to_wire(),
+    ]
+
+
 def _compose_seeds() -> list[bytes]:
     demo = Path(__file__).parents[2] / "config" / "demo" / "compose.yml"
     return [demo.read_bytes(), b"services: {a: {image: 'x:${A:-1}', ports: ['80:80/udp']}}\n"]
@@ -196,6 +212,7 @@ def _compose_seeds() -> list[bytes]:
 
 _SEEDS: dict[str, Callable[[], list[bytes]]] = {
     "frames": _frame_seeds,
+    "dns-queries": _dns_seeds,
     "raft-messages": _raft_seeds,
     "commands": _command_seeds,
     "views": _view_seeds,

@@ -16,6 +16,8 @@ from functools import cache
 from pathlib import Path
 from unittest.mock import patch
 
+import dns.message
+
 from meshswarm import codec, pasted_line
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
 from meshswarm.agent.state_file import MemoryFile
@@ -33,6 +35,7 @@ from meshswarm.ids import ClusterId, Index, NodeId, TaskId, Term
 from meshswarm.mesh import keys
 from meshswarm.mesh.frames import BadFrame, Type, decode, encode, routing_id_of
 from meshswarm.mesh.limits import MeshLimits
+from meshswarm.network.dns import EDNS_BYTES, Relay, answer, is_answer_to
 from meshswarm.raft.messages import AppendEntries
 from meshswarm.raft.types import Snapshot
 from meshswarm.settings import load_client_context, load_settings
@@ -42,6 +45,7 @@ from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.cluster import journal_world
 from tests.fuzz.seeds import SNAPSHOT, parts, populated
+from tests.support import names
 
 LIMITS = MeshLimits()
 NUMBER_MAX = (1 << 63) - 1
@@ -54,6 +58,17 @@ def frames(data: bytes) -> None:
         assert sent == encode(*decode(sent, LIMITS), LIMITS)
     with suppress(BadFrame):
         routing_id_of(data)
+
+
+def dns_queries(data: bytes) -> None:
+    """A query gets silence or a valid response with its id; any bytes can be judged as answer."""
+    is_answer_to(names.query("example.org"), data)
+    decision = answer(names.SHOP, names.ASKER, data, is_tcp=False, shuffle=list.reverse)
+    if decision is not None:
+        response = decision.failure if isinstance(decision, Relay) else decision.data
+        assert len(response) <= EDNS_BYTES
+        assert data[:2] == dns.message.from_wire(response).id.to_bytes(2)
+        assert not isinstance(decision, Relay) or is_answer_to(data, response)
 
 
 def raft_messages(data: bytes) -> None:
@@ -216,6 +231,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
     target.__name__.replace("_", "-"): target
     for target in (
         frames,
+        dns_queries,
         raft_messages,
         commands,
         views,

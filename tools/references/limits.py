@@ -3,8 +3,10 @@
 from attrs import frozen
 
 from meshswarm.agent import pipe_server
+from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
+from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.model import node
@@ -81,6 +83,22 @@ LIMITS = {
     ),
     "A node": (
         Limit("Length of a log line", _size(interface.MAX_LINE), "The line is cut into several"),
+        Limit(
+            "TCP connections that the netserver forwards",
+            f"{tcp.MAX_CONNECTIONS:,}; {tcp.MAX_CONNECTIONS * tcp.PORT_SHARE:,.0f} for one port",
+            "New connections are reset",
+        ),
+        Limit(
+            "UDP senders that the netserver forwards",
+            _number(udp.MAX_FLOWS),
+            "The sender that was idle longest is forgotten",
+        ),
+        Limit(
+            "DNS queries that wait for other name servers",
+            f"{resolver.MAX_PENDING:,}; {resolver.MAX_PENDING_OF_TASK:,} for one task",
+            "The query gets SERVFAIL",
+        ),
+        Limit("Ports for `port_variables`", _number(len(free_ports.PORTS)), "The task fails"),
         Limit(
             "Commands of `exec` and `cp` at the same time",
             _number(pipe_server.MAX_PIPES),
