@@ -28,6 +28,7 @@ from meshswarm.compose.cursor import Cursor, Section
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.files import Content, Definitions, definitions, reload_of, uses_of
 from meshswarm.compose.health import probes_of, silence_of
+from meshswarm.compose.http import with_route
 from meshswarm.compose.placements import devices_of, placement_of
 from meshswarm.compose.value_types import EnvironmentFile
 from meshswarm.model.file import FileKind
@@ -160,7 +161,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         task=_task(stack, section, deploy),
     )
     _check_init_steps(section, spec)
-    return placeholders.with_labels(spec)
+    return placeholders.with_labels(with_route(spec, own))
 
 
 def _check_init_steps(section: Section, spec: ServiceSpec) -> None:

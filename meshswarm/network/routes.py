@@ -11,7 +11,9 @@ from attrs import Factory, evolve, frozen
 from immutables import Map
 
 from meshswarm import codec
-from meshswarm.ids import Index, NodeId, ServiceId, TaskId
+from meshswarm.entry.labels import Labelled
+from meshswarm.entry.services import served_labels
+from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
@@ -54,6 +56,8 @@ class ServiceRoute:
     is_single: bool = False
     """Whether the service has exactly one replica."""
     created_at_ms: int = 0
+    http: Labelled | None = None
+    """The labels that the HTTP entry serves."""
 
     @property
     def short_name(self) -> str:
@@ -61,13 +65,29 @@ class ServiceRoute:
         return self.name.removeprefix(f"{self.stack}_") if self.stack else self.name
 
 
-Route = NodeRoute | Network | ServiceRoute | Endpoint
+@frozen(kw_only=True)
+class AccountRoute:
+    """What the HTTP entry needs to answer the challenges of an authority."""
+
+    thumbprint: str
+
+
+@frozen(kw_only=True)
+class CertificateRoute:
+    """The note that a certificate exists. Only nodes that run an entry may fetch it."""
+
+    digest: str
+
+
+Route = NodeRoute | Network | ServiceRoute | Endpoint | AccountRoute | CertificateRoute
 
 KINDS: Mapping[Table, type[Route]] = {
     Table.NODES: NodeRoute,
     Table.NETWORKS: Network,
     Table.SERVICES: ServiceRoute,
     Table.TASKS: Endpoint,
+    Table.HTTP_ENTRIES: AccountRoute,
+    Table.CERTIFICATES: CertificateRoute,
 }
 """The tables from which routes follow. The fields of `Routes` have their names."""
 
@@ -81,6 +101,8 @@ class Routes:
     networks: Map[str, Network] = Map()
     services: Map[ServiceId, ServiceRoute] = Map()
     tasks: Map[TaskId, Endpoint] = Map()
+    http_entries: Map[str, AccountRoute] = Map()
+    certificates: Map[str, CertificateRoute] = Map()
 
     def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> "Routes":
         """Return the routes after these changes. None removes a route."""
@@ -112,6 +134,10 @@ def route_of(view: View, key: Key) -> Route | None:
         return _service_route(service)
     if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
         return _node_route(node)
+    if table is Table.HTTP_ENTRIES and (entry := view.http_entries.get(name)) and entry.account:
+        return AccountRoute(thumbprint=entry.account.thumbprint)
+    if table is Table.CERTIFICATES and (row := view.certificates.get(name)) and row.issued:
+        return CertificateRoute(digest=digest_id("chain", row.issued.chain))
     return view.networks.get(name) if table is Table.NETWORKS else None
 
 
@@ -128,7 +154,8 @@ def _node_route(node: Node) -> NodeRoute:
 def _service_route(service: Service) -> ServiceRoute | None:
     spec, task = service.spec, service.spec.task
     ports = tuple(port for port in task.ports if port.is_ingress)
-    if not (ports or task.networks):
+    http = served_labels(spec)
+    if not (ports or task.networks or http):
         return None
     hostname = str(task.options.get("hostname", ""))
     own = (hostname,) if hostname and "{{" not in hostname else ()
@@ -142,6 +169,7 @@ def _service_route(service: Service) -> ServiceRoute | None:
         own_ports=tuple(port.published for port in ports if task.host_port(port) == port.published),
         is_single=spec.replicas == 1 and not spec.mode.is_global,
         created_at_ms=service.created_at_ms,
+        http=http,
     )
 
 

@@ -6,8 +6,9 @@ What belongs to a stack is named `STACK_NAME`. If both `shop` and `shop_eu` are 
 
 from collections.abc import Collection, Iterable, Iterator
 
-from attrs import frozen
+from attrs import evolve, frozen
 
+from meshswarm.entry.services import served_labels, trespasses
 from meshswarm.errors import Denied
 from meshswarm.ids import JobId, ServiceId
 from meshswarm.model.access import Access, Need, check_role
@@ -39,6 +40,39 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         check_role(client, access, Need(REGISTRY[type(one)].needs, f"`{in_words(one, view)}`"))
         if access.stacks:
             check_stacks(touched_by(one, view), client, access, view)
+            for spec in _new_specs(one, view):
+                _check_hosts(spec, client, access, view)
+
+
+def _check_hosts(spec: ServiceSpec, client: str, access: Access, view: View) -> None:
+    """Raise `Denied` if new labels could get requests for a stack that is not the client's."""
+    present = view.service_named(spec.name)
+    if present is not None and served_labels(present.spec) == served_labels(spec):
+        return
+    others = (
+        one.spec
+        for one in view.services.values()
+        if (one.spec.stack or stack_of(one.spec.name, access.stacks, view)) not in access.stacks
+    )
+    if why := next(trespasses(spec, others), ""):
+        raise Denied(
+            f"{why}, and {client} may only change {', '.join(access.stacks)}",
+            hint="name a host of your own, or let an admin of the cluster deploy these labels",
+        )
+
+
+def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
+    """Yield the specs that services would have after the command."""
+    match command:
+        case commands.PutStack(spec=stack):
+            yield from stack.services
+        case commands.PutService(spec=spec):
+            yield spec
+        case commands.RollBackService(service_id=key, revision=number) if key in view.services:
+            rollout = view.rollouts.get(key)
+            number = number or (rollout.stable_revision if rollout else 0)
+            if revision := view.revisions[key].get(number):
+                yield evolve(view.services[key].spec, task=revision.task)
 
 
 def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: View) -> None:

@@ -13,6 +13,7 @@ from meshswarm.model.access import AccessRole
 from meshswarm.store import command_phrases as say
 from meshswarm.store import (
     commands,
+    entry_commands,
     job_commands,
     lock_commands,
     member_commands,
@@ -23,6 +24,7 @@ from meshswarm.store import (
 from meshswarm.store.handlers import (
     agents,
     configs,
+    entry,
     files,
     jobs,
     locks,
@@ -127,7 +129,14 @@ REGISTRY: Mapping[type, Row] = {
     member_commands.RevokeJoinToken: Row(members.revoke_join_token, "revoke join token {token_id}"),
     lock_commands.LockCluster: Row(locks.lock_cluster, "lock the cluster with key {key_id}"),
     lock_commands.UnlockCluster: Row(locks.unlock_cluster, "unlock the cluster"),
+    entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
+    entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
     # Managers
+    entry_commands.PutAcmeAccount: Row(entry.put_account, "store the key of the ACME account"),
+    entry_commands.PutCertificate: Row(
+        entry.put_certificate, lambda c, _: f"put certificate {c.certificate.name}"
+    ),
+    entry_commands.ForgetCertificate: Row(entry.forget_certificate, "forget certificate {name}"),
     member_commands.ImportMembers: Row(
         members.import_members,
         lambda c, _: f"add members from a settings file: {', '.join(m.name for m in c.members)}",

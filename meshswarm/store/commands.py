@@ -25,6 +25,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState, Reason, TaskStatus
 from meshswarm.store.command_lists import Makers, register_sequence, write_commands
+from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.job_commands import (
     CancelRun,
     DecideFire,
@@ -430,6 +431,7 @@ Simple = (
     | NumberNode
     | PutNetwork
     | ForgetNetwork
+    | EntryCommand
 )
 codec.register_union(Simple)
 

@@ -15,6 +15,7 @@ from meshswarm.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
+from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
@@ -54,6 +55,8 @@ class Delta:
     join_tokens: tuple[JoinToken, ...] = ()
     cluster_locks: tuple[ClusterLock, ...] = ()
     networks: tuple[Network, ...] = ()
+    http_entries: tuple[HttpEntry, ...] = ()
+    certificates: tuple[Certificate, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 
@@ -149,6 +152,10 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
         transaction.put_row(Table.CLUSTER_LOCKS, lock.key_id, lock)
     for network in delta.networks:
         transaction.put_row(Table.NETWORKS, network.name, network)
+    for entry in delta.http_entries:
+        transaction.put_row(Table.HTTP_ENTRIES, ENTRY, entry)
+    for certificate in delta.certificates:
+        transaction.put_row(Table.CERTIFICATES, certificate.name, certificate)
     return transaction.view
 
 

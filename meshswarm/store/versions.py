@@ -14,7 +14,7 @@ result of an existing command, not even the text of a refusal: the state contain
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
-from typing import Any
+from typing import Any, get_args
 
 import attrs
 from attrs import Factory, evolve, frozen
@@ -23,6 +23,14 @@ from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.cluster_lock import ClusterLock
+from meshswarm.model.entry import (
+    AcmeAccount,
+    Certificate,
+    EntrySettings,
+    HttpEntry,
+    Issued,
+    SealedKey,
+)
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.member import JoinToken, Member, MemberRole
 from meshswarm.model.network import EndpointMode, Network, NetworkMode, NetworkUse, Port, Wire
@@ -39,6 +47,7 @@ from meshswarm.store.commands import (
     ReportTasks,
     RetryService,
 )
+from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.lock_commands import LockCluster, UnlockCluster
 from meshswarm.store.member_commands import (
     BeginAnew,
@@ -114,6 +123,8 @@ NEWS = News(
             SetMemberRole,
             UnlockCluster,
             Wire,
+            *(AcmeAccount, Certificate, EntrySettings, HttpEntry, Issued, SealedKey),
+            *get_args(EntryCommand),
         }
     ),
     attributes={
@@ -148,7 +159,15 @@ NEWS = News(
 
 
 NEW_TABLES = frozenset(
-    {Table.HELD_VOLUMES, Table.MEMBERS, Table.JOIN_TOKENS, Table.CLUSTER_LOCKS, Table.NETWORKS}
+    {
+        Table.HELD_VOLUMES,
+        Table.MEMBERS,
+        Table.JOIN_TOKENS,
+        Table.CLUSTER_LOCKS,
+        Table.NETWORKS,
+        Table.HTTP_ENTRIES,
+        Table.CERTIFICATES,
+    }
 )
 """Tables that managers of release 0.1 do not have."""
 

@@ -17,6 +17,7 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
+from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
@@ -52,6 +53,8 @@ class Table(Enum):
     JOIN_TOKENS = "join_tokens"
     CLUSTER_LOCKS = "cluster_locks"
     NETWORKS = "networks"
+    HTTP_ENTRIES = "http_entries"
+    CERTIFICATES = "certificates"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -107,6 +110,9 @@ class View:
     cluster_locks: Map[str, ClusterLock] = Map()
     """Empty, or one lock."""
     networks: Map[str, Network] = Map()
+    http_entries: Map[str, HttpEntry] = Map()
+    """Empty, or one row with the key `ENTRY`."""
+    certificates: Map[str, Certificate] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -279,10 +285,12 @@ Row = (
     | JoinToken
     | ClusterLock
     | Network
+    | HttpEntry
+    | Certificate
 )
 """The rows that the tables hold."""
 
-PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network
+PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate
 """The rows of tables without indexes."""
 
 
@@ -308,6 +316,8 @@ class ViewBuilder:
         self._join_tokens = Map[str, JoinToken]().mutate()
         self._cluster_locks = Map[str, ClusterLock]().mutate()
         self._networks = Map[str, Network]().mutate()
+        self._http_entries = Map[str, HttpEntry]().mutate()
+        self._certificates = Map[str, Certificate]().mutate()
         self._addresses: dict[str, dict[str, TaskId]] = {}
         self._job_ids = Map[str, JobId]().mutate()
         self._by_job: dict[JobId, dict[ServiceId, None]] = {}
@@ -371,6 +381,10 @@ class ViewBuilder:
                 self._cluster_locks[row.key_id] = row
             case Network():
                 self._networks[row.name] = row
+            case HttpEntry():
+                self._http_entries[ENTRY] = row
+            case Certificate():
+                self._certificates[row.name] = row
             case _:
                 assert_never(row)
 
@@ -416,6 +430,8 @@ class ViewBuilder:
             join_tokens=self._join_tokens.finish(),
             cluster_locks=self._cluster_locks.finish(),
             networks=self._networks.finish(),
+            http_entries=self._http_entries.finish(),
+            certificates=self._certificates.finish(),
             addresses=_mapped(self._addresses),
             job_ids=self._job_ids.finish(),
             runs_by_job=_mapped(self._by_job),

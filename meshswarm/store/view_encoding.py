@@ -12,6 +12,7 @@ from meshswarm import codec
 from meshswarm.ids import Index, Term, Version
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
+from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
@@ -49,6 +50,8 @@ _KINDS: dict[Table, type[Row]] = {
     Table.JOIN_TOKENS: JoinToken,
     Table.CLUSTER_LOCKS: ClusterLock,
     Table.NETWORKS: Network,
+    Table.HTTP_ENTRIES: HttpEntry,
+    Table.CERTIFICATES: Certificate,
 }
 
 _CONFIGS = _ROWS.index(Config)
@@ -203,6 +206,8 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
         JoinToken: view.join_tokens,
         ClusterLock: view.cluster_locks,
         Network: view.networks,
+        HttpEntry: view.http_entries,
+        Certificate: view.certificates,
     }
 
 

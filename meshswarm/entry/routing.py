@@ -1,0 +1,143 @@
+"""Join the labels of all services: resolve their names, and settle their conflicts.
+
+Traefik has one namespace for all services. Here a name means the service's own definition, else one
+of its stack, else one of the entry's. So no stack can change the routers of another one.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.entry.labels import Balancer, Labelled, Router, Tree, listed, site_of
+from meshswarm.entry.services import served_labels
+from meshswarm.errors import Invalid
+from meshswarm.ids import ServiceId
+from meshswarm.model.entry import ENTRY
+from meshswarm.model.service import Service
+
+TO_HTTPS = "https-redirect"
+"""A middleware that every stack may use without defining it."""
+
+_MIDDLEWARE, _BALANCER = "middleware", "service"
+_BUILT_IN = {(_MIDDLEWARE, TO_HTTPS), (_BALANCER, "noop@internal")}
+
+
+@frozen(kw_only=True)
+class Source:
+    """A service with labels."""
+
+    id: ServiceId
+    name: str
+    stack: str | None
+    labelled: Labelled
+
+
+@frozen(kw_only=True)
+class Routed:
+    """A service's part of the document. Middlewares and balancers have their full names."""
+
+    source: Source
+    routers: tuple[Router, ...]
+    middlewares: Mapping[str, Tree]
+    balancers: Mapping[str, Balancer]
+    problems: tuple[str, ...]
+    """Why labels, routers or middlewares are left out."""
+
+
+def sources_of(services: Iterable[Service]) -> list[Source]:
+    """Return the services that the entry serves, the oldest first."""
+    return [
+        Source(id=one.id, name=one.spec.name, stack=one.spec.stack, labelled=labelled)
+        for one in sorted(services, key=lambda one: (one.created_at_ms, one.spec.name))
+        if (labelled := served_labels(one.spec))
+    ]
+
+
+def full_name(name: str, service_id: ServiceId) -> str:
+    """Return the name in Traefik's document for a name in the labels of this service."""
+    return f"{name}-{service_id}"
+
+
+def route(sources: Sequence[Source]) -> list[Routed]:
+    """Return the part of each service. Of two routers for the same requests, the first wins."""
+    joining = _Joining(sources)
+    return [joining.routed(source) for source in sources]
+
+
+class _Joining:
+    """The names and rules of all services."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        self._names: dict[tuple[str, str, str], str] = {}
+        self._taken: dict[tuple[str, str, int], Source] = {}
+        for source in sources:
+            site = site_of(source.labelled)
+            for kind, names in ((_MIDDLEWARE, site.middlewares), (_BALANCER, site.balancers)):
+                for name in names:
+                    for scope in _scopes(source):
+                        self._names.setdefault((scope, kind, name), full_name(name, source.id))
+
+    def routed(self, source: Source) -> Routed:
+        site = site_of(source.labelled)
+        problems = [site.fault] if site.fault else []
+        routers, middlewares = [], {}
+        for name, options in site.middlewares.items():
+            try:
+                middlewares[full_name(name, source.id)] = self._middleware(source, options)
+            except Invalid as error:
+                problems.append(f"middleware {name}: {error.message}")
+        for router in site.routers:
+            try:
+                routers.append(self._router(source, router))
+            except Invalid as error:
+                problems.append(f"router {router.name}: {error.message}")
+        return Routed(
+            source=source,
+            routers=tuple(routers),
+            middlewares=middlewares,
+            balancers={full_name(name, source.id): one for name, one in site.balancers.items()},
+            problems=tuple(problems),
+        )
+
+    def _router(self, source: Source, router: Router) -> Router:
+        resolved = evolve(
+            router,
+            middlewares=tuple(self._find(source, _MIDDLEWARE, one) for one in router.middlewares),
+            balancer=self._find(source, _BALANCER, router.balancer),
+        )
+        keys = [(scheme, router.rule.text, router.priority) for scheme in router.schemes]
+        for key in keys:
+            if (first := self._taken.get(key, source)) is not source:
+                raise Invalid(f"{key[1]} is routed by {first.name} already: change one of them")
+        self._taken |= dict.fromkeys(keys, source)
+        return resolved
+
+    def _middleware(self, source: Source, options: Tree) -> Tree:
+        """Return the options with full names wherever they refer to other definitions."""
+        for kind, key, sought in (
+            ("chain", "middlewares", _MIDDLEWARE),
+            ("errors", "service", _BALANCER),
+        ):
+            inner = options.get(kind)
+            if isinstance(inner, dict) and key in inner:
+                names = (self._find(source, sought, one) for one in listed(str(inner[key])))
+                options = options | {kind: inner | {key: ",".join(names)}}
+        return options
+
+    def _find(self, source: Source, kind: str, written: str) -> str:
+        name = written if written.endswith("@internal") else written.partition("@")[0]
+        for scope in (*_scopes(source), f"service {ENTRY}"):
+            if found := self._names.get((scope, kind, name)):
+                return found
+        if (kind, name) in _BUILT_IN:
+            return name
+        if "@" in name:
+            raise Invalid(f"the entry does not offer {name:.60}")
+        raise Invalid(
+            f"no label defines traefik.http.{kind}s.{name:.60}: define it in this stack, "
+            "or for all stacks with `meshswarm entry enable --label`"
+        )
+
+
+def _scopes(source: Source) -> tuple[str, ...]:
+    return (f"service {source.name}", *([f"stack {source.stack}"] if source.stack else []))

@@ -1,0 +1,108 @@
+"""Define the HTTP entry: its settings, its certificates, and what a node reports about it."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, field, frozen
+from attrs.validators import and_, ge, le
+
+from meshswarm.ids import ServiceId, Version
+from meshswarm.model.service import Constraint
+
+ENTRY = "meshswarm-entry"
+"""The name of the entry's row, service, config and network. Without an underscore, the name belongs
+to no stack."""
+
+CHALLENGE_PORT = 4754
+"""The port on which an agent answers the challenges that the entry's container passes on."""
+
+STATUS, KEYS = "entry.status", "entry.keys"
+"""The call for a node's `EntryStatus`; an agent's call for certificates with their keys."""
+
+
+@frozen(kw_only=True)
+class EntrySettings:
+    """The options of `meshswarm entry enable`."""
+
+    image: str = "traefik:v3.7"
+    program: str = ""
+    """Traefik's executable on the nodes, to run it as a plain process; empty to run `image`."""
+    http_port: int = field(default=80, validator=and_(ge(1), le(65535)))
+    https_port: int = field(default=443, validator=and_(ge(1), le(65535)))
+    constraints: tuple[Constraint, ...] = ()
+    trusted_proxies: tuple[str, ...] = ()
+    networks: tuple[str, ...] = ()
+    """Further networks that the entry defines, for stacks that name them as external."""
+    labels: Mapping[str, str] = Factory(dict)
+    """Traefik labels with middlewares for all stacks."""
+    arguments: tuple[str, ...] = ()
+    authority: str = ""
+    """The URL of an ACME directory; empty if no certificates are ordered."""
+    authority_ca: str = ""
+    """The roots that are trusted for `authority`, as PEM; empty for the public ones."""
+    email: str = ""
+    dns_command: str = ""
+    """The path of a program on the managers that sets DNS records for wildcards."""
+
+
+@frozen(kw_only=True)
+class SealedKey:
+    """A private key, encrypted like a secret."""
+
+    sealed: bytes = field(repr=False)
+    key_id: str
+
+
+@frozen(kw_only=True)
+class AcmeAccount:
+    """The key with which the cluster orders certificates from any authority."""
+
+    key: SealedKey
+    thumbprint: str
+    """The public digest of the key (RFC 7638). It is all that the answer to a challenge needs."""
+
+
+@frozen(kw_only=True)
+class HttpEntry:
+    """The entry's row. It stays when the entry is disabled, which removes only the service."""
+
+    settings: EntrySettings
+    account: AcmeAccount | None = None
+    version: Version = Version(0)
+
+
+@frozen(kw_only=True)
+class Issued:
+    """A certificate as an authority has issued it."""
+
+    chain: str
+    key: SealedKey
+    authority: str
+    not_before_ms: int
+    not_after_ms: int
+
+
+@frozen(kw_only=True)
+class Certificate:
+    """The certificate for one host name or wildcard, and the state of its next order."""
+
+    name: str
+    issued: Issued | None = None
+    failures: int = 0
+    """The number of orders that have failed in a row."""
+    error: str = ""
+    next_try_ms: int = 0
+    """No order begins before this time."""
+    is_requested: bool = False
+    """Whether a user has asked for an order, however long the certificate is still valid."""
+    version: Version = Version(0)
+
+
+@frozen(kw_only=True)
+class EntryStatus:
+    """The state of the entry on one node, as its agent sees it."""
+
+    obstacle: str = ""
+    """Why the newest routes are not in force; empty if they are."""
+    seen: Mapping[ServiceId, str] = Factory(dict)
+    """For each service, the digest of the labels that Traefik has accepted or refused."""
+    problems: Mapping[ServiceId, tuple[str, ...]] = Factory(dict)

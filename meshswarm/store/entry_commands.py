@@ -1,0 +1,45 @@
+"""Define the commands about the HTTP entry and its certificates."""
+
+from attrs import frozen
+
+from meshswarm.model.entry import AcmeAccount, Certificate, EntrySettings
+
+
+@frozen(kw_only=True)
+class ConfigureEntry:
+    """Replace the entry's settings. If they differ, failed orders are repeated at once."""
+
+    settings: EntrySettings
+
+
+@frozen(kw_only=True)
+class RenewCertificate:
+    """Ask the leader to order this certificate now."""
+
+    name: str
+
+
+@frozen(kw_only=True)
+class PutAcmeAccount:
+    """Store the cluster's account, unless it has one."""
+
+    account: AcmeAccount
+
+
+@frozen(kw_only=True)
+class PutCertificate:
+    """Write a certificate's row, if it is still at `certificate.version`; 0 for a new row."""
+
+    certificate: Certificate
+
+
+@frozen(kw_only=True)
+class ForgetCertificate:
+    """Delete a certificate's row."""
+
+    name: str
+
+
+EntryCommand = (
+    ConfigureEntry | RenewCertificate | PutAcmeAccount | PutCertificate | ForgetCertificate
+)

@@ -1,0 +1,70 @@
+"""Carry out commands about the HTTP entry and its certificates."""
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.model.entry import ENTRY, HttpEntry
+from meshswarm.store.entry_commands import (
+    ConfigureEntry,
+    ForgetCertificate,
+    PutAcmeAccount,
+    PutCertificate,
+    RenewCertificate,
+)
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_CERTIFICATES = 1_000
+"""How many certificates the cluster may have. Further ones are not ordered."""
+
+
+def configure_entry(transaction: Transaction, command: ConfigureEntry) -> Effects:
+    """Write the entry's settings."""
+    view = transaction.view
+    present = view.http_entries.get(ENTRY)
+    if present is not None and present.settings == command.settings:
+        return (("settings", "unchanged"),)
+    row = HttpEntry(settings=command.settings, account=present.account if present else None)
+    transaction.put_row(Table.HTTP_ENTRIES, ENTRY, row)
+    for name, certificate in sorted(view.certificates.items()):
+        if certificate.failures:
+            transaction.put_row(Table.CERTIFICATES, name, evolve(certificate, next_try_ms=0))
+    return (("settings", "updated"),)
+
+
+def renew_certificate(transaction: Transaction, command: RenewCertificate) -> Effects:
+    """Make a certificate's order due."""
+    row = transaction.view.certificates.get(command.name)
+    if row is None:
+        raise NotFound(f"there is no certificate {command.name!r}", hint="meshswarm entry ls")
+    transaction.put_row(Table.CERTIFICATES, row.name, evolve(row, next_try_ms=0, is_requested=True))
+    return ((row.name, "requested"),)
+
+
+def put_account(transaction: Transaction, command: PutAcmeAccount) -> Effects:
+    """Store the first account."""
+    row = transaction.view.http_entries.get(ENTRY)
+    if row is None or row.account is not None:
+        raise Conflict("the cluster has no entry, or has an ACME account already")
+    transaction.put_row(Table.HTTP_ENTRIES, ENTRY, evolve(row, account=command.account))
+    return ()
+
+
+def put_certificate(transaction: Transaction, command: PutCertificate) -> Effects:
+    """Write a certificate's row, unless it has changed since the leader read it."""
+    rows, row = transaction.view.certificates, command.certificate
+    present = rows.get(row.name)
+    if row.version != (present.version if present else 0):
+        raise Conflict(f"certificate {row.name} is not at version {row.version}")
+    if present is None and len(rows) >= MAX_CERTIFICATES:
+        raise Invalid(f"the cluster has {MAX_CERTIFICATES} certificates, its limit")
+    transaction.put_row(Table.CERTIFICATES, row.name, row)
+    return ()
+
+
+def forget_certificate(transaction: Transaction, command: ForgetCertificate) -> Effects:
+    """Delete a certificate's row."""
+    transaction.drop_row(Table.CERTIFICATES, command.name)
+    return ()
