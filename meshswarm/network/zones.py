@@ -9,7 +9,14 @@ from meshswarm.network.routes import ServiceRoute
 from meshswarm.network.served import Asker, Name, Zone
 
 
-def zone_of(outlook: Outlook, network: Network) -> Zone:
+def zones_of(outlook: Outlook) -> dict[str, Zone]:
+    """Return the names in all networks of all tasks that may ask this node."""
+    names = {name for tasks in outlook.members.values() for one in tasks for name in one.addresses}
+    networks = outlook.routes.networks
+    return {name: _zone_of(outlook, networks[name]) for name in sorted(names) if name in networks}
+
+
+def _zone_of(outlook: Outlook, network: Network) -> Zone:
     """Return the names of a network. A name of several services has the addresses of all."""
     names: dict[str, Name] = {}
     pointers: dict[str, str] = {}

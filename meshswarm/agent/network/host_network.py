@@ -26,7 +26,7 @@ from meshswarm.network.endpoints import Endpoint
 from meshswarm.network.ingress import Ingress, PortKey, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Served
-from meshswarm.network.zones import askers_of, zone_of
+from meshswarm.network.zones import askers_of, zones_of
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ class HostNetwork:
         elif self._survey.owns_host and (self._kernel.problems or WIRE in links.present()):
             self._kernel.clear()
         served = Served(
-            zones={network.name: zone_of(outlook, network) for network in outlook.networks},
+            zones=zones_of(outlook),
             askers=askers_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
             shares_ports=outlook.me.wire.is_loopback,

@@ -41,14 +41,22 @@ class Links:
         there = present()
         wanted = [one for one in devices.vxlans_of(outlook) if one.bridge in {"", *there}]
         spare = set(filter(devices.is_vxlan, there)) - {one.name for one in wanted}
+        failures: list[OSError] = []
         for device in wanted:
-            self._keep_vxlan(device, there)
+            try:
+                self._keep_vxlan(device, there)
+            except OSError as error:
+                # The engine may have removed the bridge just now.
+                if present().get(device.bridge) == there.get(device.bridge):
+                    failures.append(error)
         routed = (outlook.me, outlook.peers)
         if routed != self._routed or WIRE not in there:
             _route(outlook)
             self._keep_tunnel(outlook, exists=self._tunnel in there)
             self._routed = routed
         programs.batch("ip", (f"link del {name}" for name in sorted(spare)))
+        if failures:
+            raise failures[0]
 
     def _keep_vxlan(self, device: Vxlan, there: dict[str, int]) -> None:
         made, bridge = self._made.pop(device.name, (None, None))

@@ -1,0 +1,96 @@
+"""Hosts that differ take part as far as they can, and say what they cannot do.
+
+`a` and `b` have WireGuard, from its implementation in user space. `b` also has rules of the legacy
+iptables, and `c` has a route into the cluster's pool.
+"""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from meshswarm.network.devices import tunnel_of
+from tests.rig.test_services import are_ready
+from tests.support.dev import eventually
+from tests.support.shop_hosts import PATIENT, Shop
+from tools.rig.fleet import CLIENTS, fleet
+from tools.rig.traffic import service
+
+pytestmark = pytest.mark.engines
+
+WEB, APP, APART, TAKEN = 8080, 8081, 8082, 8083
+
+NAME_SERVER = """
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("", 53))
+import dns.message, dns.rrset
+while True:
+    data, client = server.recvfrom(512)
+    answer = dns.message.make_response(dns.message.from_wire(data), recursion_available=True)
+    if (question := answer.question[0]).rdtype == 1:
+        answer.answer.append(dns.rrset.from_text(question.name, 0, "IN", "A", "10.99.0.200"))
+    server.sendto(answer.to_wire(), client)
+"""
+
+
+@pytest.fixture(scope="module")
+def shop():
+    with fleet("a", "b", "c", environment=PATIENT) as hosts:
+        shop, rig = Shop(hosts), hosts.rig
+        eventually(lambda: are_ready(hosts))
+        tunnels = {host: tunnel_of(shop.node(host).id) for host in "ab"}
+        for host, name in tunnels.items():
+            rig.run(host, "sh", "-c", f"wireguard-go {name} > /dev/null 2>&1")
+        rig.run("b", "iptables-legacy", "-w", "-P", "FORWARD", "DROP")
+        rig.run("b", "sh", "-c", "iptables-legacy -w -A FORWARD -i msbr+ -j ACCEPT")
+        rig.run("c", "ip", "route", "add", "10.210.0.0/24", "dev", "eth0")
+        rig.spawn(CLIENTS, [sys.executable, "-c", NAME_SERVER], subprocess.DEVNULL)
+        for host in "abc":
+            hosts.kill_node(host)
+            hosts.start_node(host)
+        eventually(lambda: are_ready(hosts) and not shop.node("c").is_wired)
+        eventually(lambda: all(shop.node(host).description.wire.public_key for host in "ab"))
+        with rig.entered("a"):
+            shop.other_program = socket.create_server(("", TAKEN))
+        services = {
+            "web": service(on="== b", ports=[f"{WEB}:80", f"{TAKEN}:80"], networks=["safe"]),
+            "app": service(on="== a", ports=[f"{APP}:80"], networks=["safe"]),
+            "apart": service(on="== c", ports=[f"{APART}:80"]),
+        }
+        services["app"]["dns"] = [rig.address(CLIENTS)]
+        with shop.other_program:
+            shop.said = shop.deploy(services, networks={"safe": {"driver_opts": {"encrypted": ""}}})
+            shop.await_answers(WEB, APP, APART)
+            yield shop
+        for host, name in tunnels.items():
+            rig.run(host, "ip", "link", "del", name)  # the program then removes its socket
+
+
+def test_traffic_between_hosts_with_wireguard_is_never_plain(shop):
+    for host in "ab":
+        shop.rig.run(host, "sh", "-c", "iptables -w -I INPUT -i eth0 -p udp --dport 4747 -j DROP")
+    assert shop.addresses("app", "safe") == [shop.ask("a", APP, "call web 80")["client"]]
+    assert {shop.rig.address(CLIENTS)} == {shop.ask(host, WEB)["client"] for host in "ab"}
+
+
+def test_a_host_outside_the_overlay_says_why_and_still_has_all_ports(shop):
+    assert "overlaps its route to 10.210.0.0/24 on eth0" in " ".join(shop.said.split())
+    for host in "abc":
+        assert ["b", "c"] == [shop.ask(host, port)["node"] for port in (WEB, APART)]
+    assert [] == shop.ours_in_kernel("c")
+
+
+def test_other_names_go_to_the_name_server_of_the_task(shop):
+    assert ["10.99.0.200"] == shop.ask("a", APP, "resolve shop.example.org")
+
+
+def test_a_port_stays_with_the_program_that_has_it_until_that_ends(shop):
+    problem = f"port {TAKEN}/tcp for shop_web"
+    eventually(lambda: problem in str(shop.node("a").description.wire.problems))
+    shop.other_program.settimeout(20)
+    with shop.connected("a", TAKEN) as client, shop.other_program.accept()[0] as accepted:
+        assert client.getsockname() == accepted.getpeername()
+    shop.other_program.close()
+    eventually(lambda: shop.answers("a", TAKEN) and not shop.node("a").description.wire.problems)
