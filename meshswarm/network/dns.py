@@ -14,13 +14,12 @@ import dns.message
 import dns.name
 import dns.opcode
 import dns.rcode
-import dns.rdata
 import dns.rrset
 from attrs import frozen
+from dns.ipv4 import inet_aton
+from dns.rdata import GenericRdata
 from dns.rdataclass import IN
 from dns.rdatatype import RdataType
-from dns.rdtypes.ANY.PTR import PTR
-from dns.rdtypes.IN.A import A
 
 from meshswarm.network.served import Asker, Served
 
@@ -174,7 +173,7 @@ def _bare(query: bytes, code: dns.rcode.Rcode) -> bytes:
 def _response(
     query: dns.message.Message,
     code: dns.rcode.Rcode = dns.rcode.NOERROR,
-    records: Sequence[dns.rdata.Rdata] = (),
+    records: Sequence[GenericRdata] = (),
     *,
     is_truncated: bool = False,
 ) -> bytes:
@@ -195,7 +194,7 @@ def _with_addresses(query: dns.message.Message, addresses: Sequence[str], is_tcp
     """Return an answer with as many addresses as fit. musl before 1.2.4 never retries over TCP."""
     limit = TCP_BYTES if is_tcp else max(PLAIN_BYTES, min(query.payload, EDNS_BYTES))
     fitting = 1 if len(addresses) == 1 else (limit - len(_response(query))) // RECORD_BYTES
-    records = [A(IN, RdataType.A, address) for address in addresses[:fitting]]
+    records = [GenericRdata(IN, RdataType.A, inet_aton(one)) for one in addresses[:fitting]]
     return _response(query, records=records, is_truncated=len(addresses) > fitting and not is_tcp)
 
 
@@ -208,7 +207,7 @@ def _with_pointer(query: dns.message.Message, name: str | None) -> bytes:
         target = dns.name.Name([*name.encode().split(b"."), b""])
     except dns.exception.DNSException:  # a service's name may be longer than DNS allows
         return _response(query, dns.rcode.NXDOMAIN)
-    return _response(query, records=[PTR(IN, RdataType.PTR, target)])
+    return _response(query, records=[GenericRdata(IN, RdataType.PTR, target.to_digestable())])
 
 
 # --- other servers --------------------------------------------------------------------------------
