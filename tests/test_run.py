@@ -1,5 +1,6 @@
 """`tools/run.py test --all` repeats a few failed tests alone, and hides no fault."""
 
+import os
 import sys
 
 import pytest
@@ -46,3 +47,14 @@ def test_a_few_tests_that_failed_may_pass_alone(tmp_path, monkeypatch, source, c
     assert (end is None) == (not run.FAILED)
     assert all(line.startswith("run: ") for line in run.FAILED)
     assert end is None or run.FAILED[0].startswith(end)
+
+
+def test_the_demo_avoids_a_taken_port_unless_the_user_chose_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(run, "is_free", lambda port: port > 8081)
+    for given, expected in (("", "8082"), ("8080", "8080")):
+        monkeypatch.setenv("DEMO_PORT", given)
+        run.choose_demo_port()
+        assert expected == os.environ["DEMO_PORT"]
+    assert 1 == capsys.readouterr().err.count("export DEMO_PORT=8082")

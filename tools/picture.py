@@ -23,8 +23,9 @@ PICTURE = ROOT / "meshswarm" / "docs" / "demo.svg"
 MESHSWARM = "meshswarm"
 COLUMNS = 96
 
-COMMANDS = ("ps", "dev kill leader", "ps demo_web")
-"""The commands: who runs where, the loss of a host, and where its replica runs now."""
+CALL = f"curl http://127.0.0.1:{os.environ.get('DEMO_PORT') or 8080}"
+COMMANDS = ("meshswarm ps", CALL, "meshswarm dev kill leader", CALL, "meshswarm ps demo_web")
+"""The commands: what runs where and answers, before and after the loss of a host."""
 
 
 def main() -> int:
@@ -38,7 +39,7 @@ def main() -> int:
             return code
         try:
             for command in COMMANDS:
-                console.print(Text(f"$ meshswarm {command}", style="bold"))
+                console.print(Text(f"$ {command}", style="bold"))
                 console.print(Text.from_ansi(screen_of(command.split())))
         finally:
             subprocess.run([MESHSWARM, "dev", "stop", "--data-dir", folder], check=True)
@@ -50,10 +51,10 @@ def main() -> int:
 
 
 def screen_of(arguments: list[str]) -> str:
-    """Return what `meshswarm` with these arguments writes to a terminal of `COLUMNS` columns."""
+    """Return what this command writes to a terminal of `COLUMNS` columns."""
     ours, its = pty.openpty()
     fcntl.ioctl(its, termios.TIOCSWINSZ, struct.pack("HHHH", 50, COLUMNS, 0, 0))
-    with subprocess.Popen([MESHSWARM, *arguments], stdin=its, stdout=its, stderr=its):
+    with subprocess.Popen(arguments, stdin=its, stdout=its, stderr=its):
         os.close(its)
         written = b""
         while True:

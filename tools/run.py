@@ -12,6 +12,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -27,6 +28,7 @@ PINS = ROOT / "tools" / "requirements.txt"
 FUZZ_PINS = ROOT / "tools" / "fuzz-requirements.txt"
 STAMP = VENV / "meshswarm-stamp"
 OLDEST_PYTHON = (3, 11)
+DEMO_PORT = 8080
 
 SIM_SEEDS, SIM_S = "1..120", "400"
 """The simulated runs of CI, and the seconds after which no more of them begin. They run beside the
@@ -89,7 +91,30 @@ def usage() -> str:
 def demo(arguments: Sequence[str]) -> int:
     """Three nodes on this host with config/demo/compose.yml deployed (the job without a name)."""
     meshswarm = str(VENV / "bin" / "meshswarm")
+    choose_demo_port()
     os.execv(meshswarm, [meshswarm, "dev", "--deploy", "config/demo/compose.yml", *arguments])
+
+
+def choose_demo_port() -> None:
+    """Set $DEMO_PORT to a free port if the usual one is taken, unless the user has set it."""
+    if os.environ.get("DEMO_PORT"):
+        return
+    port = next(filter(is_free, range(DEMO_PORT, 65_536)), DEMO_PORT)
+    if port != DEMO_PORT:
+        os.environ["DEMO_PORT"] = str(port)
+        advice = f"`export DEMO_PORT={port}` before you deploy it again"
+        print(f"run: port {DEMO_PORT} is taken, so the demo uses {port}; {advice}", file=sys.stderr)
+
+
+def is_free(port: int) -> bool:
+    """Return whether a program could listen on this TCP port of all addresses."""
+    has_ipv6 = socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
+    try:
+        socket.create_server(("", port), family=family, dualstack_ipv6=has_ipv6).close()
+    except OSError:
+        return False
+    return True
 
 
 def test(arguments: Sequence[str]) -> int:
@@ -146,6 +171,7 @@ def references(arguments: Sequence[str]) -> int:
 def picture(arguments: Sequence[str]) -> int:
     """Draw the README's picture anew: the demo in a terminal."""
     refuse_arguments("picture", arguments)
+    choose_demo_port()
     return run("-m", "tools.picture")
 
 

@@ -11,25 +11,58 @@ x-plain: &plain
   stop_grace_period: 2s
 
 services:
-  # A web server per replica, each on a free port of its own: `meshswarm service logs demo_web` shows them.
+  # All replicas answer on one port: `curl http://127.0.0.1:8080`. Each listens on a free port of its
+  # own, which it finds in $PORT, and gets traffic once its probe succeeds.
   web:
     <<: *plain
-    command: ["python3", "-u", "-m", "http.server", "0", "--bind", "127.0.0.1"]
-    working_dir: /usr/share
+    command:
+      - python3
+      - -c
+      - |
+        import http.server, os, socketserver
+
+        class Page(http.server.BaseHTTPRequestHandler):
+            timeout = 10
+
+            def do_GET(self):
+                page = "web replica {MESHSWARM_SLOT} on {MESHSWARM_NODE}\n".format_map(os.environ)
+                self.send_response(200)
+                self.send_header("Content-Type", "text/plain")
+                self.end_headers()
+                self.wfile.write(page.encode())
+
+        socketserver.ThreadingTCPServer.request_queue_size = 128
+        socketserver.ThreadingTCPServer(("", int(os.environ["PORT"])), Page).serve_forever()
+    ports:
+      - "${DEMO_PORT:-8080}:8080"
+    x-meshswarm:
+      runtime: process
+      port_variables: {PORT: 8080}
+      probes:
+        startup:
+          tcp: {port: 8080}
+          interval: 200ms
+          failure_threshold: 300
     deploy:
       replicas: 3
 
-  # One that greets: `GREETING=hi meshswarm deploy config/demo/compose.yml` replaces just this one.
+  # Calls `web`, whose address a plain process finds in $WEB_ADDRESS: `meshswarm logs demo_greeter -f`.
+  # `GREETING=hi meshswarm deploy config/demo/compose.yml` replaces just this service.
   greeter:
     <<: *plain
     command:
-      - sh
-      - -c
+      - python3
+      - -uc
       - |
-        while :; do
-          echo "$$GREETING from replica $$MESHSWARM_SLOT on $$MESHSWARM_NODE"
-          sleep 2
-        done
+        import os, time, urllib.request
+
+        while True:
+            try:
+                with urllib.request.urlopen("http://" + os.environ["WEB_ADDRESS"], timeout=5) as page:
+                    print(os.environ["GREETING"], "to", page.read().decode().strip())
+            except OSError as error:
+                print("web does not answer:", error)
+            time.sleep(2)
     environment:
       GREETING: ${GREETING:-hello}
     deploy:

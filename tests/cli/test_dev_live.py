@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 from rich.console import Console
 
 from meshswarm.cli.context_files import choose
@@ -10,6 +11,7 @@ from meshswarm.cli.dev import live
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.live import Screen, example_of, try_next
 from meshswarm.ids import NodeId
+from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import SetNodeState
@@ -50,6 +52,30 @@ def test_a_large_terminal_shows_what_to_try_on_a_service_that_is_there(screen: S
     text = "\n".join(drawn(screen, 50))
     assert "service scale shop_api=5" in text
     assert [f"event {n}" in text for n in (21, 22, 29)] == [False, True, True]
+
+
+@pytest.mark.parametrize("height", [16, 24, 50])
+def test_ports_on_every_node_are_shown_as_addresses(
+    screen: Screen, height: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    blog = stack("blog", db=1, own=1, web=1)
+    ports = (
+        Port(target=5432, published=5432, is_ingress=True),
+        Port(target=80, published=81),
+        Port(target=80, published=8080, is_ingress=True),
+    )
+    services = tuple(
+        evolve(one, task=evolve(one.task, ports=(port,)))
+        for one, port in zip(blog.services, ports, strict=True)
+    )
+    screen.view = with_stack(screen.view, evolve(blog, services=services))
+    expected = ["blog_db is at 127.0.0.1:5432", "blog_web is at http://127.0.0.1:8080"]
+    lines = drawn(screen, height)
+    assert len(lines) < height
+    assert expected == [line for line in lines if " is at " in line]
+    screen.changed()
+    screen.changed()
+    assert expected == [line for line in capsys.readouterr().err.splitlines() if " is at " in line]
 
 
 def test_a_small_terminal_counts_the_services_that_it_leaves_out(screen: Screen) -> None:

@@ -9,7 +9,7 @@ import shutil
 import sys
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -26,8 +26,9 @@ from meshswarm.cli.progress import TABLES
 from meshswarm.cli.wait_state import Goal, progress
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable
+from meshswarm.model.network import Protocol
 from meshswarm.model.node import NodeState
-from meshswarm.model.service import Mode
+from meshswarm.model.service import Mode, ServiceSpec
 from meshswarm.store.view import View
 
 if TYPE_CHECKING:
@@ -40,6 +41,12 @@ EVENTS_MAX = 8
 
 EVENTS_MIN = 3
 """With space for fewer events, the commands to try next are left out, then some services."""
+
+ADDRESSES_MAX = 3
+"""The largest number of services whose addresses the view shows."""
+
+HTTP_PORTS = (80, 3000, 8000, 8080)
+"""The ports inside a task on which HTTP is usual. Their addresses are shown as links."""
 
 ASK_S = 0.5
 """The pause between two questions for the leader."""
@@ -91,6 +98,8 @@ class Screen:
             why = f": {node.message}" if node.message else ""
             present[f"node {node.name}"] = f"{node.name} is {node.state.value}{why}"
         present["leader"] = f"{self.leader} leads" if self.leader else "nobody leads"
+        if self._draw is None:  # the picture has lines of its own for them
+            present |= {line: line for line in self._addresses()}
         if self.trouble:
             present["trouble"] = self.trouble
         news = [text for key, text in present.items() if self._shown.get(key) != text]
@@ -146,6 +155,9 @@ class Screen:
             finally:
                 self._draw = None
 
+    def _addresses(self) -> list[str]:
+        return addresses_of(service.spec for service in self.view.sorted_services())
+
     def _lost(self) -> str | None:
         """Return the name of the node that went down last, or None if no node is down."""
         down = [node for node in self.view.sorted_nodes() if node.state is NodeState.DOWN]
@@ -163,6 +175,8 @@ class Screen:
         hints = [Text(f"  {line}") for line in try_next(example, self._lost())]
         hints = [Text("in another terminal:", style="bold"), *hints, Text("")]
         room = height - len(nodes.rows) - 7  # title, 2 headings, 2 blank lines, last line, cursor
+        addresses = self._addresses()[: max(0, min(ADDRESSES_MAX, room - EVENTS_MIN))]
+        room -= len(addresses)
         if room < len(services.rows) + EVENTS_MIN + 1 + len(hints):
             hints = []
         shown = min(len(services.rows), max(1, room - EVENTS_MIN - 1 - len(hints)))
@@ -175,6 +189,7 @@ class Screen:
             Text(""),
             _without_notes(evolve(services, rows=services.rows[:shown])),
             *([Text(f"and {left} more", style="dim")] if left else []),
+            *(Text(line, style="bold") for line in addresses),
             Text(""),
             *(Text(event, style="dim") for event in events),
             *([Text("")] if events else []),
@@ -185,6 +200,17 @@ class Screen:
             if isinstance(line, Text):
                 line.no_wrap, line.overflow = True, "ellipsis"
         return Group(*lines)
+
+
+def addresses_of(services: Iterable[ServiceSpec]) -> list[str]:
+    """Return a line for each service with a TCP port on every node: where this host reaches it."""
+    lines = []
+    for spec in services:
+        ports = (one for one in spec.task.ports if one.is_ingress and one.protocol is Protocol.TCP)
+        if port := next(ports, None):
+            scheme = "http://" if port.target in HTTP_PORTS else ""
+            lines.append(f"{spec.name} is at {scheme}127.0.0.1:{port.published}")
+    return lines
 
 
 def example_of(stack: "StackSpec | None") -> str | None:

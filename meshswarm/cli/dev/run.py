@@ -16,7 +16,7 @@ from meshswarm.cli.deploy import load_stack, put_files, put_stack
 from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.live import Screen, example_of, replicated_service, try_next
+from meshswarm.cli.dev.live import Screen, addresses_of, example_of, replicated_service, try_next
 from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
 from meshswarm.cli.messages import say
 from meshswarm.cli.options import WAIT_S, Options
@@ -101,6 +101,8 @@ def in_background(options: Options, wanted: Wanted) -> None:
         raise
     if stack is not None:
         asyncio.run(_deploy(options, files, stack))
+        for line in addresses_of(stack.spec.services):
+            say(line)
     say("try next, in any terminal:")
     for line in try_next(example_of(stack.spec) if stack else known):
         say(f"  {line}")
