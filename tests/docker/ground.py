@@ -30,12 +30,13 @@ class DockerGround(Ground):
     def __init__(self, host: str = "") -> None:
         self.cluster = ClusterId(f"test-{uuid4().hex[:8]}")
         self.host = host
+        self.node = NODE
         self.client = docker.from_env(use_context=False)
 
     def runtime(self) -> DockerRuntime:
         return DockerRuntime(
             cluster_id=self.cluster,
-            node_id=NODE,
+            node_id=self.node,
             host=self.host,
             parallel=4,
             log_bytes=1 << 20,

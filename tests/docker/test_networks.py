@@ -1,6 +1,7 @@
 """Networks in a real engine: names resolve in them, and they come and go with their containers."""
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -15,7 +16,7 @@ from meshswarm.agent.runtimes.docker import networks as docker_networks
 from meshswarm.agent.runtimes.docker.engine import Engine
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.ids import TaskId
+from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.network import NetworkMode, NetworkUse
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -95,6 +96,7 @@ async def output(runtime: Runtime, made: Assignment) -> list[str]:
 async def test_tasks_of_a_stack_find_each_other_as_with_compose(ground: NetworkGround) -> None:
     async with ground.running() as runtime, sleeping(runtime, ground, networks=(SHOP,)) as db:
         names = ("db", "demo_db", "demo-db-1", "other-name", db.task.name)
+        names += ("db.demo", "tasks.db", "tasks.demo_db", "db.1", "db.1.demo")
         shell = "; ".join(f"ping -c1 -w5 {name} >/dev/null && echo {name}" for name in names)
         asks = of("t2", "web", ground.spec(shell, networks=(evolve(SHOP, aliases=()),)))
         assert list(names) == await output(runtime, asks)
@@ -244,25 +246,39 @@ async def _removed_soon(ground: NetworkGround, network: str) -> None:
     await asyncio.to_thread(ground.client.api.remove_network, network)
 
 
-async def test_nodes_that_share_an_engine_have_separate_networks(ground: NetworkGround) -> None:
+async def test_nodes_that_share_an_engine_share_a_network_until_none_needs_it(
+    ground: NetworkGround,
+) -> None:
     name = f"proxy-{ground.cluster}"
-    labels = {
-        "io.meshswarm.cluster": ground.cluster,
-        "io.meshswarm.node": "other",
-        "io.meshswarm.network": name,
-    }
-    ground.client.networks.create(name, labels=labels)
-    async with (
-        ground.running() as runtime,
-        sleeping(runtime, ground, networks=(NetworkUse(name=name),)),
-    ):
-        assert [name, f"{name}.{NODE}"] == ground.networks()
+    uses = (NetworkUse(name=name),)
+    db = of("t1", "db", ground.spec(SLEEP, networks=uses))
+    web = of("t2", "web", ground.spec("ping -c1 -w30 db >/dev/null && echo db", networks=uses))
+    other = copy.copy(ground)
+    other.node = NodeId("other")
+    async with ground.running() as first, other.running() as second:
+        assert isinstance(first, DockerRuntime)
+        assert isinstance(second, DockerRuntime)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(first.prepare(db), name="first")
+            group.create_task(second.prepare(web), name="second")
+        await first.start(db.task.id)
+        assert ["db"] == await output(second, web)
+        await first.stop(db.task.id, kill=True)
+        await ended(first)
+        async with second._networks.promised(web):  # as while it pulls an image
+            await first.remove(db.task.id)
+            await second.remove(web.task.id)
+            await first._networks.sweep()
+            assert [name] == ground.networks()
+        await first._networks.sweep()
+        assert [] == ground.networks()
 
 
 async def test_nodes_that_share_an_engine_share_a_network_with_an_address_range(
-    ground: NetworkGround,
+    ground: NetworkGround, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An engine has each address range only once."""
+    monkeypatch.setattr(docker_networks, "LEAVES_S", 0.6)
     name, range_ = f"proxy-{ground.cluster}", {"subnet": "10.98.3.0/24"}
     labels = {
         "io.meshswarm.cluster": ground.cluster,

@@ -11,6 +11,7 @@ import pytest
 
 from meshswarm.agent.network.netserver.directory import Directory
 from tests.support.dev import Dev, dev_cluster, eventually
+from tests.support.docker_engine import IMAGE
 from tests.support.patience import PATIENCE_S
 from tests.support.ports import free_port
 
@@ -81,3 +82,37 @@ def test_the_demo_answers_through_an_update_and_the_loss_of_a_host(
         assert len(failures(pages)) <= 2, "only a request inside the netserver or the task is lost"
         assert 2 == len(nodes_with_netserver(dev))
     assert set() == nodes_with_netserver(dev)
+
+
+CONTAINERS = """
+services:
+  web:
+    image: {image}
+    command: sh -c 'echo "$$PAGE" > /tmp/index.html && exec httpd -f -h /tmp'
+    environment:
+      PAGE: "web replica {{{{.Task.Slot}}}} on {{{{.Node.Hostname}}}}"
+    ports: ["{port}:80"]
+    stop_signal: SIGKILL
+    x-meshswarm:
+      probes:
+        startup: {{http: {{port: 80}}, interval: 200ms, failure_threshold: 600}}
+    deploy:
+      replicas: 2
+      placement: {{max_replicas_per_node: 1}}
+      update_config: {{monitor: 0s}}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.docker
+def test_containers_of_several_nodes_have_names_and_one_port(tmp_path: Path) -> None:
+    port = free_port()
+    with dev_cluster(tmp_path) as dev:
+        dev.deploy(CONTAINERS.format(image=IMAGE, port=port), name="one")
+        page = dev.run("exec", "one_web.1", "--", "wget", "-qO-", "http://web.2")
+        assert page.startswith("web replica 2 on ")
+        with requests(port) as pages:
+            eventually(lambda: len(set(filter(PAGE.fullmatch, list(pages)))) >= 2)
+        with requests(port) as pages:
+            dev.run("service", "restart", "one_web", timeout_s=PATIENCE_S)
+        assert [] == failures(pages)

@@ -29,7 +29,7 @@ class EngineConnection:
     """The connection to the engine at `host`; if empty, at DOCKER_HOST or the usual socket."""
 
     def __init__(self, host: str, pool_size: int) -> None:
-        self._host = host
+        self.host = host
         self._pool_size = pool_size
         self._lock = threading.Lock()
         self._clients: Clients | None = None
@@ -91,7 +91,7 @@ class EngineConnection:
         clients = self._clients
         if clients is not None:
             return clients
-        made = clients_of(self._host, self._pool_size, QUESTION_S, CHANGE_S)
+        made = clients_of(self.host, self._pool_size, QUESTION_S, CHANGE_S)
         kept: Clients | None = None
         try:
             self._traits = traits_of(made.questions.info(), made.questions.api_version)

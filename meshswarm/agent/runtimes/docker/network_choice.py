@@ -16,6 +16,7 @@ from meshswarm.agent.runtimes.docker.labels import differences_of as label_diffe
 from meshswarm.agent.runtimes.interface import Place
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import NetworkUse
+from meshswarm.model.task import Task
 from meshswarm.network.attachment import SPANS
 
 ENGINES_OWN = "com.docker.network.enable_ip"
@@ -38,14 +39,27 @@ _ENDED = ("exited", "dead")
 def names_for(use: NetworkUse, node_id: NodeId) -> Iterator[str]:
     """Yield the names to try for a new network: the plain one, then names of this node only.
 
-    The plain name may belong to another node that shares the engine, or to a network with older
-    settings.
+    The plain name may belong to another cluster, or to a network with older settings.
     """
     if _PLAIN.fullmatch(use.name) and use.name not in PREDEFINED:
         yield use.name
     yield f"{use.name}.{node_id}"
     for number in range(2, MOST_NAMES):
         yield f"{use.name}.{node_id}.{number}"
+
+
+def cluster_names(task: Task) -> tuple[str, ...]:
+    """Return the names like `web.shop`, `tasks.web` and `web.1` that a task has across hosts.
+
+    As aliases, they let the same file work where a network stays within one engine.
+    """
+    if task.stack is None:
+        short, endings = task.service_name, [""]
+    else:
+        short, endings = task.service_name.removeprefix(f"{task.stack}_"), ["", f".{task.stack}"]
+    forms = ["{}", "tasks.{}", *([f"{{}}.{task.slot}"] if task.slot else [])]
+    names = [form.format(short) + ending for form in forms for ending in endings]
+    return tuple(dict.fromkeys([*names, *(form.format(task.service_name) for form in forms)]))
 
 
 def is_adoptable(use: NetworkUse, network: Json | None, stack: str | None) -> bool:
@@ -69,16 +83,9 @@ def is_made_by_node(network: Json) -> bool:
     return NETWORK_LABEL in labels_of(network)
 
 
-def is_shareable(use: NetworkUse, network: Json | None, ours: Mapping[str, str]) -> bool:
-    """Return whether another node of this cluster made the network, with the same settings.
-
-    `ours` are the labels of everything that this node creates.
-    """
-    if network is None:
-        return False
-    cluster = f"{PREFIX}cluster"
-    is_of_cluster = labels_of(network).get(cluster) == ours[cluster]
-    return is_of_cluster and not differences_of(use, network)
+def is_of_other_node(described: Json, node_id: NodeId) -> bool:
+    """Return whether another node that shares the engine made this network or container."""
+    return labels_of(described).get(f"{PREFIX}node", node_id) != node_id
 
 
 def is_current(use: NetworkUse, network: Json, plain: Json | None, *, is_adoptable: bool) -> bool:

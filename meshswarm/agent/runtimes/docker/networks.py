@@ -1,21 +1,27 @@
 """Create a network with the first container that needs it, and remove it after the last one.
 
 A network has the name that Compose would give it, so that other tools and containers that were
-started by hand find it. Each node has its own networks, marked by labels. If the name is taken, by
-another node that shares the engine or by a network with older settings, the node's id is added.
+started by hand find it. If the name is taken, by another cluster or by a network with older
+settings, the node's id is added.
 
-*Invariant:* a network without our labels is never changed. It is only used if the user named it.
+Nodes of one cluster that share an engine share its networks, so that all their tasks find each
+other. They take turns to create and remove networks, and claim those that they are about to use.
+
+*Invariant:* a network without our cluster's label is never changed. It is only used if the user
+named it.
 """
 
 import asyncio
 import logging
+import socket
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
 from attrs import evolve, frozen
 
+from meshswarm.agent import host_claims
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker import container_spec, network_choice
 from meshswarm.agent.runtimes.docker import labels as docker_labels
@@ -36,6 +42,9 @@ SETTLES_S = 2.0
 
 LOOK_AGAIN_S = 0.5
 
+TURN_S = 15.0
+"""How long a node waits for its turn. It then goes on, since the other node may be frozen."""
+
 
 class OutdatedNetwork(RuntimeFailure):
     """Raised if a network of this name has other options and containers are in it."""
@@ -50,7 +59,7 @@ class Used:
 
 
 class Networks:
-    """This node's networks in one engine."""
+    """The cluster's networks in this node's engine."""
 
     def __init__(
         self,
@@ -65,11 +74,15 @@ class Networks:
         self._engine, self._changes, self._looks, self._board = engine, changes, looks, board
         self._node_id, self._node_name = node_id, node_name
         self._ours = container_spec.own_labels(cluster_id, node_id)
+        self._of_cluster = {f"{container_spec.PREFIX}cluster": str(cluster_id)}
+        self._scope = f"networks of {cluster_id} in {engine.host}"
         self._lock = asyncio.Lock()
         self._promised: Counter[str] = Counter()
         """Networks for which containers are just being created, by the engine's names."""
-        self.has_made = False
-        """Whether this process has created a network."""
+        self._claims: dict[str, socket.socket] = {}
+        """For each promised network, the claim that keeps all nodes from removing it."""
+        self.has_used = False
+        """Whether this process has put a container into a network."""
 
     @asynccontextmanager
     async def promised(self, assignment: Assignment) -> AsyncIterator[tuple[Assignment, list[str]]]:
@@ -80,14 +93,16 @@ class Networks:
         """
         uses: list[NetworkUse] = []
         warnings: list[str] = []
+        names = network_choice.cluster_names(assignment.task)
         try:
             for use in assignment.spec.networks:
                 name, warning = await self._wait_for_network(use, assignment.task.stack)
-                uses.append(evolve(use, name=name))
+                uses.append(evolve(use, name=name, aliases=(*use.aliases, *names)))
                 warnings += [warning] if warning else []
             yield evolve(assignment, spec=evolve(assignment.spec, networks=tuple(uses))), warnings
         finally:
-            self._promised.subtract(use.name for use in uses)
+            for use in uses:
+                self._release(use.name)
 
     async def join(self, named: Assignment, container: str, *, is_named: bool = True) -> None:
         """Connect a container to its further networks; it was created in the first one.
@@ -104,19 +119,50 @@ class Networks:
     async def sweep(self) -> None:
         """Remove our networks that no container needs."""
         for network in await self._listed():
-            async with self._lock:
-                if self._promised[network["Name"]] > 0:
+            async with self._turn():
+                if self._is_promised(network):
                     continue
                 containers = await self._containers(network)
                 if network_choice.is_used(containers):
                     continue
+                if any(map(self._is_of_other_node, containers)):
+                    continue  # only that node knows whether its task starts again
                 if network_choice.will_return(containers, self._board.places()):
                     continue
                 await self._drop(network)
 
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Keep other tasks and other nodes of this engine from changing networks."""
+        async with self._lock:
+            try:
+                with await host_claims.lock(self._scope, TURN_S) or nullcontext():
+                    yield
+            except OSError as error:
+                message = f"cannot claim a network on node {self._node_name}: {error}"
+                raise RuntimeFailure(Reason.NETWORK_FAILED, message) from error
+
+    def _promise(self, name: str) -> None:
+        if name not in self._claims:
+            self._claims[name] = host_claims.claim(f"{self._scope}: {name}")
+        self._promised[name] += 1
+        self.has_used = True
+
+    def _release(self, name: str) -> None:
+        self._promised[name] -= 1
+        if not self._promised[name]:
+            del self._promised[name]
+            self._claims.pop(name).close()
+
+    def _is_promised(self, network: Json) -> bool:
+        return host_claims.is_claimed(f"{self._scope}: {network['Name']}")
+
+    def _is_of_other_node(self, described: Json) -> bool:
+        return network_choice.is_of_other_node(described, self._node_id)
+
     async def _listed(self, name: str = "") -> list[Json]:
-        """Return this node's networks, or only those that were made for this name."""
-        labels = self._ours | ({container_spec.NETWORK_LABEL: name} if name else {})
+        """Return the cluster's networks, or only those that were made for this name."""
+        labels = self._of_cluster | ({container_spec.NETWORK_LABEL: name} if name else {})
         filters = [f"{key}={value}" for key, value in labels.items()]
         return await self._looks.run(self._engine.networks, filters)
 
@@ -138,9 +184,9 @@ class Networks:
         while True:
             waited_s = clock() - began_s
             try:
-                async with self._lock:
+                async with self._turn():
                     name, warning = await self._find_or_create(use, stack, waited_s)
-                    self._promised[name] += 1
+                    self._promise(name)
                     return name, warning
             except OutdatedNetwork:
                 if waited_s >= LEAVES_S:
@@ -157,9 +203,11 @@ class Networks:
         is_adoptable = network_choice.is_adoptable(use, plain, stack)
         kept: list[Used] = []
         for network in sorted(ours, key=lambda one: one["Name"] != use.name):
+            # In this order: a promise ends only after its container exists.
+            is_promised = self._is_promised(network)
             containers = await self._containers(network)
             if (
-                self._promised[network["Name"]] > 0
+                is_promised
                 or network_choice.is_used(containers)
                 or network_choice.is_current(use, network, plain, is_adoptable=is_adoptable)
             ):
@@ -167,24 +215,22 @@ class Networks:
             else:
                 await self._drop(network)
                 plain = None if network["Name"] == use.name else plain
-        found = network_choice.best_of(use, [one.network for one in kept])
+        found = self._best_of(use, [one.network for one in kept])
         if found is not None:
             return found["Name"], _about_labels(use, found)
         if plain is not None and is_adoptable:
             return use.name, _about_settings(use, plain)
-        try:
-            return await self._create(use, stack, kept, waited_s)
-        except RuntimeFailure as failure:
-            # An engine has each address range only once, so nodes that share it share the network.
-            is_shareable = network_choice.is_shareable(use, plain, self._ours)
-            if failure.reason is not Reason.NETWORK_FAILED or not is_shareable:
-                raise
-            return use.name, ""
+        return await self._create(use, stack, kept, waited_s)
+
+    def _best_of(self, use: NetworkUse, networks: list[Json]) -> Json | None:
+        """Prefer a network that this node made: with earlier releases, its tasks are there."""
+        own = [one for one in networks if not self._is_of_other_node(one)]
+        return network_choice.best_of(use, own) or network_choice.best_of(use, networks)
 
     def _external(self, use: NetworkUse, ours: list[Json], plain: Json | None) -> str:
         """Return the name of an existing network: one made by hand, or else by a stack."""
         is_by_hand = plain is not None and not network_choice.is_made_by_node(plain)
-        found = plain if is_by_hand else network_choice.best_of(use, ours) or plain
+        found = plain if is_by_hand else self._best_of(use, ours) or plain
         if found is not None:
             return str(found["Name"])
         message = (
@@ -205,7 +251,9 @@ class Networks:
         """
         containers = [container for one in outdated for container in one.containers]
         if outdated:
-            is_passing = network_choice.all_leave(containers, self._board.places())
+            others = filter(self._is_of_other_node, containers)
+            is_left = network_choice.all_leave(containers, self._board.places())
+            is_passing = is_left and not network_choice.is_used(others)
             if waited_s < (LEAVES_S if is_passing else min(SETTLES_S, LEAVES_S)):
                 raise _in_the_way(use, outdated[0].network)
         labels = self._ours | {container_spec.NETWORK_LABEL: use.name}
@@ -219,7 +267,6 @@ class Networks:
                     raise _in_the_way(use, outdated[0].network, failure.message) from failure
                 raise
             log.info("docker made network=%s", name)
-            self.has_made = True
             return name, _about_others(use, network_choice.staying(containers, stack))
         message = f"the engine has other networks with every name for {use.name} on this node"
         raise RuntimeFailure(Reason.NETWORK_FAILED, f"{message}: `docker network ls` lists them")

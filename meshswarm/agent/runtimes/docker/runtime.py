@@ -365,7 +365,7 @@ class DockerRuntime:
                 await self._change(self._engine.remove, held.runtime_id)
                 self.watch.forget(held)
                 self.early.forget(task_id)
-            if self._networks.has_made or self._volumes.has_named:
+            if self._networks.has_used or self._volumes.has_named:
                 self._sweeper.look_soon()
 
     async def execute(self, task_id: TaskId, argv: Sequence[str], timeout_s: float) -> Executed:
