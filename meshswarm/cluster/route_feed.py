@@ -66,7 +66,7 @@ class RouteFeed:
         self._watch: Watch | None = None
         endpoint.on_stream(routes.STREAM, self._serve, roles=NODES)
         endpoint.on_call(routes.CONFIRM, self._confirm, roles=NODES)
-        endpoint.on_notify(routes.APPLIED, self._on_applied)
+        endpoint.on_notify(routes.APPLIED, self._on_applied, roles=NODES)
 
     async def run(self) -> None:
         """Follow the state from the first request on, until cancelled."""

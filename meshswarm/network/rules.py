@@ -10,8 +10,10 @@ from ipaddress import IPv4Address, IPv4Network
 from attrs import frozen
 
 from meshswarm.model.addresses import mac_of, node_address, subnet_of
+from meshswarm.model.network import Protocol
 from meshswarm.network.devices import BRIDGE, MARK, MARK_MASK, VXLAN_PORT, WIRE, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
+from meshswarm.network.host_routes import Sources
 from meshswarm.network.ingress import Ingress, Target
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.served import DNS_PORT
@@ -75,11 +77,11 @@ def container_rules(balancing: Balancing) -> str:
     )
 
 
-def host_rules(outlook: Outlook, ingresses: Sequence[Ingress]) -> str:
+def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources = ()) -> str:
     """Return the rules of a host that publishes these ports."""
     return _table(
         *_sets(outlook, ingresses),
-        *_ports(outlook, ingresses),
+        *_ports(outlook, ingresses, sources),
         *_translation(),
         *_return_path(),
         *_guards(outlook),
@@ -105,15 +107,16 @@ def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     yield _set("senders", "ether_addr : mark", marks)
 
 
-def _ports(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
+def _ports(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources) -> Iterator[str]:
     """Yield the chains of each port, and the maps that lead to them."""
     pool = outlook.me.wire.pool
     own = node_address(pool, outlook.me.number)
     maps: dict[str, list[str]] = {"called": [], "passed": []}
     for one in ingresses:
-        chains = {"passed": _spread(one, one.arriving)}
+        chains = {"passed": _spread(one, one.arriving, own, sources)}
         if one.targets != ((own, one.port),):  # else a process listens on the port itself
-            chains["called"] = [_ADMIT, *_neighbours(pool, one), *_spread(one, one.targets)]
+            spread = _spread(one, one.targets, own, sources)
+            chains["called"] = [_ADMIT, *_neighbours(pool, one), *spread]
         for kind, rules in chains.items():
             name = f"{kind}_{one.protocol.value}_{one.port}"
             maps[kind].append(f"{one.protocol.value} . {one.port} : goto {name}")
@@ -135,9 +138,20 @@ def _neighbours(pool: str, ingress: Ingress) -> list[str]:
     return sorted(rules)
 
 
-def _spread(ingress: Ingress, targets: Sequence[Target]) -> list[str]:
-    pairs = [f"{address} . {port}" for address, port in targets]
-    return [f"meta l4proto {ingress.protocol.value} dnat ip to {_one_of(pairs)}"] if pairs else []
+def _spread(ingress: Ingress, targets: Sequence[Target], own: str, sources: Sources) -> list[str]:
+    """Return the rules that send each connection to one of the targets.
+
+    Targets with the address `own` are plain processes. Those answer UDP from the address that leads
+    to the client, so the datagram must go to that address.
+    """
+
+    def rule(host: str) -> str:
+        pairs = [f"{host if address == own else address} . {port}" for address, port in targets]
+        return f"meta l4proto {ingress.protocol.value} dnat ip to {_one_of(pairs)}"
+
+    if ingress.protocol is Protocol.UDP and any(address == own for address, _ in targets):
+        return [*(f"ip saddr {clients} {rule(source)}" for clients, source in sources), rule(own)]
+    return [rule(own)] if targets else []
 
 
 def _translation() -> Iterator[str]:

@@ -1,6 +1,5 @@
 """What users are promised of containers on several hosts: probes, fencing, secrets, networks."""
 
-import asyncio
 import json
 import shutil
 import tempfile
@@ -9,13 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli.connection import connect
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Health, Reason, TaskState
-from meshswarm.store.view import View
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.shop_hosts import view
 from tools.rig.fleet import Fleet, fleet
 
 pytestmark = pytest.mark.engines
@@ -44,16 +42,6 @@ def dev(hosts: Fleet) -> Iterator[Dev]:
     yield dev
     dev.try_("stack", "rm", "t")
     eventually(lambda: not any(hosts.running(service) for service in ("t_web", *EVERY)))
-
-
-def view(hosts: Fleet) -> View:
-    """What the cluster knows, read without a process of its own: tests ask often."""
-
-    async def read() -> View:
-        async with connect(hosts.context) as client:
-            return await client.read()
-
-    return asyncio.run(read())
 
 
 def are_ready(hosts: Fleet) -> bool:

@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from attrs import frozen
@@ -54,8 +55,8 @@ class Namespace:
             return
         self._nftables.run(rules.container_rules(balancing))
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
-        if gone and self._uses_udp():
-            programs.inside(self.descriptor, lambda: programs.forget_flows(gone))
+        for address in gone if gone and self._uses_udp() else ():
+            programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
 
     def _uses_udp(self) -> bool:
         """Return whether there is a UDP socket besides that of the engine's resolver."""

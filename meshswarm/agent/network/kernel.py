@@ -14,9 +14,11 @@ from meshswarm.agent.network.containers import Containers
 from meshswarm.agent.network.links import Links
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.ids import NodeId
+from meshswarm.model.addresses import node_address
 from meshswarm.model.network import Protocol
 from meshswarm.network import rules
 from meshswarm.network.devices import MARK, MARK_MASK
+from meshswarm.network.host_routes import sources_of
 from meshswarm.network.ingress import Ingress
 from meshswarm.network.outlook import Outlook
 
@@ -36,7 +38,7 @@ class Kernel:
         self._links = Links(node_id, key_file)
         self._nftables: Nftables | None = None
         self._loaded = ""
-        self._udp_targets: set[str] = set()
+        self._udp_targets: set[tuple[int, str, int]] = set()
         self._is_checked = False
 
     def doubt(self) -> None:
@@ -54,13 +56,16 @@ class Kernel:
 
     def publish(self, outlook: Outlook, ingresses: Sequence[Ingress]) -> None:
         """Update the rules of the host."""
+        udp = [one for one in ingresses if one.protocol is Protocol.UDP]
         with self._step("load its nftables rules"):
-            text = rules.host_rules(outlook, ingresses)
+            has_processes = udp and any(task.is_process for task in outlook.own)
+            routes = programs.listed("ip", "-4", "route", "show") if has_processes else ()
+            text = rules.host_rules(outlook, ingresses, sources_of(routes))
             if text != self._loaded or not (self._is_checked or self._has_table(rules.TABLE)):
                 self._run(text)
                 self._loaded = text
         with self._step("move UDP flows away from tasks that stop"):
-            self._forget_flows([one for one in ingresses if one.protocol is Protocol.UDP])
+            self._forget_flows(udp, node_address(outlook.me.wire.pool, outlook.me.number))
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
                 firewall.admit()
@@ -82,9 +87,16 @@ class Kernel:
             self._nftables.close()
             self._nftables = None
 
-    def _forget_flows(self, ports: Sequence[Ingress]) -> None:
-        targets = {address for one in ports for address, _ in (*one.targets, *one.arriving)}
-        programs.forget_flows(self._udp_targets - targets)
+    def _forget_flows(self, ports: Sequence[Ingress], own: str) -> None:
+        targets = {(one.port, *target) for one in ports for target in (*one.targets, *one.arriving)}
+        gone = {
+            ("--orig-port-dst", str(port), "--reply-port-src", str(inner))
+            if address == own
+            else ("--reply-src", address)
+            for port, address, inner in self._udp_targets - targets
+        }
+        for filters in sorted(gone):
+            programs.forget_flows(*filters)
         self._udp_targets = targets
         if ports and not programs.find("conntrack"):
             raise OSError("install conntrack (`apt install conntrack`)")

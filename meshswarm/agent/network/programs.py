@@ -72,11 +72,8 @@ def inside(namespace: int | None, work: Callable[[], T]) -> T:
         return thread.submit(enter).result()
 
 
-def forget_flows(addresses: Iterable[str]) -> None:
-    """Make the kernel choose another task for the UDP flows that it sends to these addresses.
-
-    Such a flow never ends while its client keeps sending.
-    """
-    for address in sorted(addresses) if find("conntrack") else ():
-        # The exit code is 1 if there is no such flow.
-        run("conntrack", "-D", "-p", "udp", "--dst-nat", "--reply-src", address, fine=(0, 1))
+def forget_flows(*filters: str) -> None:
+    """Make the kernel choose a task again for the UDP flows that match these options of
+    `conntrack`. Such a flow never ends while its client keeps sending."""
+    if find("conntrack"):
+        run("conntrack", "-D", "-p", "udp", "--dst-nat", *filters, fine=(0, 1))  # 1: no such flow

@@ -6,11 +6,10 @@ Trials run in a network namespace of their own, so they change nothing on the ho
 import logging
 import os
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing, suppress
-from ipaddress import IPv4Address, IPv4Network, ip_address
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
-from typing import Any
 
 from attrs import evolve
 
@@ -21,6 +20,7 @@ from meshswarm.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
 from meshswarm.network import devices, rules
+from meshswarm.network.host_routes import overlap
 from meshswarm.network.ingress import LOOPBACK
 
 log = logging.getLogger(__name__)
@@ -30,9 +30,6 @@ USUAL_MTU = 1_500
 
 _CLAIM = "\0meshswarm-overlay"
 """The socket address with which one node claims the host's network."""
-
-_WIDEST_ROUTE = 8
-"""Routes with a shorter prefix are default routes, such as the two halves that VPNs install."""
 
 
 class Survey:
@@ -151,20 +148,6 @@ def best_address(addresses: Sequence[str]) -> str:
     if addresses and not outer:
         return LOOPBACK
     return next((str(one) for one in outer if one.version == 4), "")
-
-
-def overlap(pool: str, routes: Iterable[Mapping[str, Any]]) -> str:
-    """Return a sentence if the pool overlaps one of the routes that `ip -json route` lists."""
-    for route in routes:
-        target, device = route["dst"], route.get("dev", "no device")
-        if target != "default" and not devices.is_ours(device):
-            network = IPv4Network(target)
-            if network.prefixlen >= _WIDEST_ROUTE and network.overlaps(IPv4Network(pool)):
-                return (
-                    f"the pool {pool} overlaps its route to {target} on {device}: set "
-                    "`network.pool` to a free range on all nodes"
-                )
-    return ""
 
 
 def _save(file: Path, text: str) -> None:

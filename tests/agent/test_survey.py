@@ -1,0 +1,54 @@
+"""What a node says about a host that cannot join networks across hosts."""
+
+import os
+from contextlib import closing
+
+import pytest
+
+from meshswarm.agent.network import programs
+from meshswarm.agent.network.settings import NetworkSettings
+from meshswarm.agent.network.survey import Survey
+
+OWN = "192.0.2.1"
+
+
+def survey(folder, engine="", **settings):
+    return closing(Survey(NetworkSettings(**settings), "n1", folder / "key", engine))
+
+
+def wire(folder, addresses=(OWN,), **more):
+    with survey(folder, **more) as one:
+        return one.wire(addresses)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "words"),
+    [(["::1"], "over loopback"), (["2001:db8::1"], "need IPv4"), (["127.0.0.1", OWN], "need root")],
+)
+def test_the_obstacle_is_named(tmp_path, monkeypatch, addresses, words):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert words in wire(tmp_path, addresses).obstacle
+
+
+def test_a_node_that_knows_no_other_host_yet_keeps_its_last_address(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert [OWN] * 3 == [wire(tmp_path, known).address for known in ([OWN], [], ["127.0.0.1"])]
+
+
+@pytest.mark.chaos
+def test_one_node_of_a_host_has_the_overlay(tmp_path):
+    def both():
+        with survey(tmp_path) as first:
+            return first.wire([OWN]), wire(tmp_path)
+
+    first, second = programs.inside(None, both)
+    assert (True, 1390) == (first.is_usable, first.mtu)
+    assert "run one node on each host" in second.obstacle
+
+
+@pytest.mark.chaos
+def test_a_kernel_without_vxlan_is_named(tmp_path, monkeypatch):
+    (tmp_path / "ip").write_text("#!/bin/sh\necho 'Error: Unknown device type.' >&2; exit 2\n")
+    (tmp_path / "ip").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert "`modprobe vxlan`" in programs.inside(None, lambda: wire(tmp_path)).obstacle

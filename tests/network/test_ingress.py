@@ -1,0 +1,69 @@
+"""Where a node sends the connections to a published port."""
+
+from attrs import evolve
+from hypothesis import given
+
+from meshswarm.network.endpoints import PREFERENCE, Standing
+from meshswarm.network.ingress import ingresses_of
+from tests.support.outlooks import HTTP, NET, node, outlook, outlooks, service, task
+
+N2, N3 = ("10.208.0.2", 8080), ("10.208.0.3", 8080)
+HELD = {"node_ports": ((8080, HTTP.protocol),)}
+
+
+def only(*tasks, **more):
+    (ingress,) = ingresses_of(outlook(*tasks, **more))
+    return ingress
+
+
+def test_other_nodes_get_connections_by_their_number_of_tasks():
+    assert (N2, N2, N3) == only(task(1, 2), task(2, 2), task(3, 3)).targets
+
+
+def test_a_task_that_leaves_gets_only_what_other_nodes_still_pass_on():
+    ingress = only(task(1, 1, Standing.LEAVING), task(2, 2))
+    assert ((N2,), (("10.208.22.1", 80),)) == (ingress.targets, ingress.arriving)
+
+
+def test_a_silent_node_is_used_only_if_no_other_has_a_task():
+    assert (N3,) == only(task(1, 2), task(2, 3), silent=["n2"]).targets
+    assert (N2,) == only(task(1, 2), silent=["n2"]).targets
+
+
+def test_a_task_outside_the_overlay_is_reached_by_the_netserver():
+    apart = task(1, 2, addresses={}, host_ports={"80/tcp": 4001})
+    ingress = only(apart, nodes=[node(1), node(2, is_wired=False)])
+    assert ((), (("192.0.2.2", 4001),)) == (ingress.targets, ingress.forward.far)
+
+
+def test_of_two_services_with_one_port_the_nodes_own_wins_and_else_the_older():
+    both = [service("web", created_at_ms=2), service("old", created_at_ms=1)]
+    assert "shop_web" == only(task(1, 1), task(2, 2, of="old"), services=both).service
+    assert "shop_old" == only(task(1, 3), task(2, 2, of="old"), services=both).service
+
+
+def test_a_host_port_of_another_service_is_left_alone_before_its_task_runs():
+    own = task(1, 1, Standing.WAITING, "other", ports=(evolve(HTTP, is_ingress=False),), **HELD)
+    assert () == ingresses_of(outlook(own, task(2, 2)))
+
+
+def test_a_port_is_kept_free_for_a_process_and_forwarded_until_that_runs():
+    ingress = only(task(1, 1, Standing.WAITING, is_process=True, **HELD), task(2, 2))
+    assert (None, (N2,)) == (ingress.forward, ingress.targets)
+
+
+def test_the_port_of_an_earlier_revision_answers_while_its_tasks_run():
+    moved = [service("web", ports=(evolve(HTTP, published=9090),))]
+    found = ingresses_of(outlook(task(1, 2), services=moved))
+    assert {8080: (N2,), 9090: ()} == {one.port: one.targets for one in found}
+
+
+@given(outlooks())
+def test_a_port_leads_to_fit_tasks_and_is_passed_on_at_most_once(seen):
+    (web,) = (one for one in ingresses_of(seen) if one.port == 8080)
+    fit = [one for one in seen.endpoints.get("web", ()) if one.standing in PREFERENCE]
+    own = {(one.addresses[NET], 80): one.standing for one in fit if one.node_id == "n1"}
+    assert (bool(fit), bool(own)) == (bool(web.targets), bool(web.arriving))
+    assert set(web.arriving) <= own.keys()
+    if serving := {target for target, standing in own.items() if standing is Standing.SERVING}:
+        assert serving == set(web.targets)

@@ -1,0 +1,83 @@
+"""The texts of rules, and the entries of devices."""
+
+import re
+from contextlib import closing
+
+import pytest
+from hypothesis import given, settings
+
+from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.network.programs import inside
+from meshswarm.network import devices, rules
+from meshswarm.network.endpoints import Standing, chosen
+from meshswarm.network.host_routes import overlap, sources_of
+from meshswarm.network.ingress import ingresses_of
+from tests.support.outlooks import NET, outlooks
+
+ROUTES = [
+    {"dst": "default", "dev": "eth0"},
+    {"dst": "0.0.0.0/1", "dev": "tun0"},
+    {"dst": "10.208.16.0/20", "dev": "msbr1", "prefsrc": "10.208.16.4"},
+    {"dst": "192.0.2.0/24", "dev": "eth0", "prefsrc": "192.0.2.1"},
+]
+
+
+def texts(seen):
+    host = rules.host_rules(seen, ingresses_of(seen), sources_of(ROUTES))
+    return host, rules.container_rules(rules.balancing_of(seen, [NET]))
+
+
+@given(outlooks())
+def test_rules_hold_no_words_of_users_and_name_only_chains_and_sets_that_exist(seen):
+    for text in texts(seen):
+        assert not re.search("shop|flush", text)
+        defined = re.findall(r"^  (?:chain|set|map) (\w+)", text, re.MULTILINE)
+        assert len(defined) == len(set(defined))
+        assert set(re.findall(r"(?:goto |@)(\w+)", text)) <= set(defined)
+
+
+@given(outlooks().filter(lambda seen: seen.networks))
+def test_a_virtual_address_leads_to_exactly_the_chosen_tasks_or_is_refused(seen):
+    refused, balanced = texts(seen)[1].split("chain balance")
+    tasks = seen.endpoints["web"]
+    assert [one.addresses[NET] for one in chosen(tasks)] == re.findall(r": ([\d.]+)", balanced)
+    lost = {one.addresses[NET] for one in tasks if one.standing is Standing.LOST}
+    empty = {"10.208.20.2"} if chosen(tasks) else {"10.208.20.1", "10.208.20.2"}
+    assert lost | empty == set(re.findall(r"10\.[\d.]+", refused))
+
+
+@pytest.mark.chaos
+@settings(max_examples=40)
+@given(outlooks())
+def test_the_kernel_takes_all_rules(seen):
+    with closing(inside(None, Nftables)) as nftables:
+        for text in texts(seen):
+            nftables.run(text)
+            assert f"table {rules.TABLE}\n" == nftables.run("list tables")
+        nftables.run(rules.REMOVAL)
+        assert "" == nftables.run("list tables")
+
+
+@given(outlooks(), outlooks())
+def test_entries_are_changed_only_where_they_differ_and_deleted_first(before, after):
+    old, new = ([*devices.vxlans_of(seen)][-1] for seen in (before, after))
+    deletes = [" del " in line for line in devices.entry_commands(new, old.entries)]
+    gone, added = old.entries - new.entries, new.entries - old.entries
+    assert [True] * len(gone) + [False] * len(added) == deletes
+
+
+@given(outlooks().filter(lambda seen: seen.routes.networks[NET].encrypted))
+def test_an_encrypted_network_sends_only_into_the_tunnel(seen):
+    ways = {way for one in devices.vxlans_of(seen) if one.bridge for _, way in one.entries if way}
+    assert ways <= set(re.findall(r"AllowedIPs = (.*)/32", devices.tunnel_peers(seen)))
+
+
+def test_only_foreign_routes_overlap_the_pool():
+    assert "" == overlap("10.208.0.0/12", ROUTES)
+    wide = {"dst": "10.0.0.0/8", "dev": "eth1"}
+    assert "its route to 10.0.0.0/8 on eth1" in overlap("10.208.0.0/12", [*ROUTES, wide])
+
+
+def test_a_route_without_a_source_has_that_of_its_device():
+    expected = [("192.0.2.0/24", "192.0.2.1"), ("10.208.16.0/20", "10.208.16.4")]
+    assert [*expected, ("0.0.0.0/0", "192.0.2.1")] == sources_of(ROUTES)

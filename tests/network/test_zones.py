@@ -1,0 +1,38 @@
+"""The names that a node's resolver gets."""
+
+from meshswarm.network.endpoints import Standing
+from meshswarm.network.served import Name
+from meshswarm.network.zones import askers_of, zones_of
+from tests.support.outlooks import NET, outlook, service, task
+
+ONE, TWO = "10.208.22.1", "10.208.22.2"
+
+
+def names(*tasks, **more):
+    return zones_of(outlook(*tasks, **more))[NET].names
+
+
+def test_an_unhealthy_replica_keeps_its_own_name_only():
+    found = names(task(1, 1), task(2, 2, Standing.UNHEALTHY))
+    assert Name(tasks=(ONE,), virtual=("10.208.20.1",)) == found["web"]
+    assert Name(tasks=(ONE,)) == found["tasks.web.shop"]
+    assert {Name(tasks=(TWO,))} == {found[one] for one in ("web.2", "shop_web.2", "shop-web-2")}
+
+
+def test_an_alias_of_two_services_leads_to_those_with_tasks():
+    both = [service(name, aliases={NET: ("API",)}) for name in ("web", "next")]
+    assert ("10.208.20.1",) == names(task(1, 1), services=both)["api"].virtual
+    assert 2 == len(names(task(1, 1), task(2, 2, of="next"), services=both)["api"].virtual)
+
+
+def test_the_only_replica_finds_itself_under_its_services_name():
+    assert (ONE,) == names(task(1, 1), services=[service("web", is_single=True)])["web"].selves
+
+
+def test_only_the_nodes_own_tasks_wait_for_their_rules():
+    askers = askers_of(outlook(task(1, 1, Standing.WAITING), task(2, 2, Standing.WAITING)))
+    assert {ONE: True, TWO: False} == {key: one.is_waiting for key, one in askers.items()}
+
+
+def test_a_node_without_tasks_in_a_network_has_none_of_its_names():
+    assert {} == zones_of(outlook(task(1, 2)))
