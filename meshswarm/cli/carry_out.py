@@ -8,7 +8,13 @@ from attrs import evolve
 
 from meshswarm.cli.connection import ask
 from meshswarm.cli.messages import now_ms, say
-from meshswarm.cli.network_warnings import far_apart, in_one_line, pairs_apart
+from meshswarm.cli.network_warnings import (
+    far_apart,
+    in_one_line,
+    node_warnings,
+    pairs_apart,
+    port_warnings,
+)
 from meshswarm.cli.options import Options
 from meshswarm.cli.output import show
 from meshswarm.cli.progress import TABLES, wait
@@ -30,7 +36,7 @@ from meshswarm.store.view import View
 ANY = Goal()
 
 MAX_WARNINGS = 3
-"""The number of warnings about networks that are printed."""
+"""The number of printed warnings of each kind about networks."""
 
 Make = Callable[[View], Command | None]
 """Makes a command from the present view, or None if there is nothing to do."""
@@ -81,21 +87,35 @@ async def _carry_out(
     after = await client.read(*TABLES)
     services = (after.service_named(name) for name in goal.whole)
     for stack in sorted({row.spec.stack for row in services if row and row.spec.stack}):
-        warn_of_names(after, stack, known=far_apart(view, stack))
+        warn_of_names(after, stack, known=_known_warnings(view, stack))
     warn_of_running(after, goal.whole)
 
 
 def warn_of_names(view: View, stack: str, known: Sequence[str] = ()) -> None:
-    """Warn of services that cannot reach each other by name, except for the `known` warnings."""
+    """Warn of what keeps traffic from the stack's services, except for the `known` warnings."""
+    specs = [service.spec for service in view.services_of(stack)]
+    of_nodes = [one for one in node_warnings(view, specs) if one not in known]
+    _warn(of_nodes, "problems of nodes are in `meshswarm node ls`")
+    of_ports = [one for one in port_warnings(view, specs) if one not in known]
+    _warn(of_ports, "pairs of services use the same port")
     found = [warning for warning in far_apart(view, stack) if warning not in known]
     pairs = [pair for pair in pairs_apart(view, stack) if pair.text in found]
     if len(pairs) > 1:
         texts = {pair.text for pair in pairs}
         found = [in_one_line(stack, pairs), *(one for one in found if one not in texts)]
+    _warn(found, "services lack their external networks")
+
+
+def _known_warnings(view: View, stack: str) -> list[str]:
+    specs = [service.spec for service in view.services_of(stack)]
+    return [*node_warnings(view, specs), *port_warnings(view, specs), *far_apart(view, stack)]
+
+
+def _warn(found: Sequence[str], others: str) -> None:
     for warning in found[:MAX_WARNINGS]:
         say(f"warning: {warning}")
     if len(found) > MAX_WARNINGS:
-        say(f"warning: {len(found) - MAX_WARNINGS} more services lack their external networks")
+        say(f"warning: {len(found) - MAX_WARNINGS} more {others}")
 
 
 def _services(view: View, commands: Sequence[Command]) -> list[ServiceSpec]:

@@ -151,7 +151,7 @@ async def put_stack(
     from meshswarm.cli.output import show
     from meshswarm.cli.progress import TABLES, wait
     from meshswarm.cli.rows import effects
-    from meshswarm.cli.stack_changes import replica_changes, with_kept_replicas
+    from meshswarm.cli.stack_changes import replica_changes
     from meshswarm.cli.task_warnings import warn_of_running, warn_of_volumes
     from meshswarm.cli.volume_files import warn_of_kept_files
     from meshswarm.cli.wait_state import Goal
@@ -159,8 +159,10 @@ async def put_stack(
     from meshswarm.store.commands import PutStack
     from meshswarm.store.view import Table
 
-    before = await client.read(Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES)
-    spec = await _checked(client, before, with_kept_replicas(before, loaded))
+    before = await client.read(
+        Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES, Table.NETWORKS
+    )
+    spec = await _checked(client, before, loaded)
     _tell_removed(removed_by(before, spec, replace=replace), loaded.left_out)
     await warn_of_kept_files(client, loaded, spec.services)
     await put_files(client, loaded)
@@ -176,6 +178,7 @@ async def put_stack(
     unchanged = {name for name, effect in outcome.effects if effect == "unchanged"}
     await try_again(client, unchanged & {service.name for service in spec.services})
     if detach:
+        warn_of_names(await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS), spec.name)
         say(f"stack {spec.name} accepted; `meshswarm stack ps {spec.name}` shows its progress")
         return
     goal = Goal(
@@ -222,15 +225,20 @@ def _tell_end(view: "View", spec: "StackSpec", without_replicas: "Collection[str
             say(f"{service.name} keeps 0 replicas, as `service scale` has set them")
 
 
-async def _checked(client: "Client", before: "View", spec: "StackSpec") -> "StackSpec":
-    """Return the stack, unless it changes a network in a way that a rollout could not finish.
+async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "StackSpec":
+    """Return the stack to propose, unless one of its networks cannot be as the file says.
 
-    The cluster's tasks are only read if such a change is possible.
+    The cluster's tasks are only read if that is possible.
     """
-    from meshswarm.cli.network_changes import exclusive_changes, refuse_stuck
+    from meshswarm.cli.network_changes import needs_check, refuse_stuck
+    from meshswarm.cli.network_specs import specs_of, upgrade_notes
     from meshswarm.cli.progress import TABLES
+    from meshswarm.cli.stack_changes import with_kept_replicas
 
-    if exclusive_changes(before, spec):
+    for note in upgrade_notes(before, specs_of(loaded.spec)):
+        say(f"note: {note}")
+    spec = with_kept_replicas(before, loaded)
+    if needs_check(before, spec):
         refuse_stuck(await client.read(*TABLES), spec)
     return spec
 

@@ -5,8 +5,9 @@ from collections.abc import Iterator, Mapping
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm.cli.messages import count
+from meshswarm.cli.messages import count, say
 from meshswarm.cli.network_changes import refuse_stuck
+from meshswarm.cli.network_specs import specs_of, upgrade_notes
 from meshswarm.cli.stack_changes import spec_changes, with_kept_replicas
 from meshswarm.cli.volume_files import warn_of_kept_files
 from meshswarm.client import Client
@@ -61,6 +62,8 @@ async def planned(client: Client, loaded: Loaded) -> Planned:
         refuse_stuck(view, stack)
     except Conflict as error:
         return Planned(refused=error)
+    for note in upgrade_notes(view, specs_of(loaded.spec)):
+        say(f"note: {note}")
     await warn_of_kept_files(client, loaded, stack.services)
     commands.append(PutStack(spec=stack))
     for command in commands:

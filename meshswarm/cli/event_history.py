@@ -17,6 +17,8 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.network.endpoints import Standing
+from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.store.view import View
 
 K = TypeVar("K")
@@ -29,7 +31,7 @@ class Event:
 
     at_ms: int
     kind: str
-    """task, service, rollout, node, stack, config or secret; user for a command of a user."""
+    """task, endpoint, service, rollout, node, stack, config or secret; user for a command."""
     name: str
     """`SERVICE.SLOT` for a task, and the user's name for a command."""
     event: str
@@ -59,7 +61,7 @@ class Event:
     @property
     def words(self) -> str:
         """Return the event with its place and reason."""
-        where = f" on {self.node}" if self.node and self.kind == "task" else ""
+        where = f" on {self.node}" if self.node and self.kind in ("task", "endpoint") else ""
         why = self.message.removeprefix(f"{self.event}, ") or self.reason.replace("_", " ")
         return f"{self.event}{where}" + (f": {why}" if why else "")
 
@@ -74,6 +76,7 @@ def past(view: View) -> list[Event]:
         found += _task_past(view, task)
     for service in view.services.values():
         found += _service_past(view, service)
+        found += _endpoints_past(view, service)
     for node in view.nodes.values():
         found += _node_past(node)
     for name, table in _plain_tables(view):
@@ -100,6 +103,7 @@ def changes(before: View, after: View) -> list[Event]:
         found += _node_changes(before.nodes.get(node.id), node, after.clock_ms)
     for node in _gone(before.nodes, after.nodes):
         found.append(_node(node, "removed", after.clock_ms))
+    found += _endpoint_changes(before, after)
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
     for (name, old), (_, new) in tables:
         found += _plain_changes(name, old, new, after.clock_ms)
@@ -115,6 +119,8 @@ def _order(event: Event) -> tuple[int, int]:
     For example a node is lost, so its tasks are lost, so new tasks replace them.
     """
     kinds = ("node", "config", "secret", "service", "stack", "rollout", "task")
+    if event.kind == "endpoint":
+        return event.at_ms, len(kinds) + 2
     later = 0
     if event.kind == "task" and event.event not in _ENDINGS:
         later = 2 if event.event == "forgotten" else 1
@@ -184,6 +190,38 @@ def _task_changes(view: View, known: Task | None, task: Task) -> Iterator[Event]
         yield _task(view, task, task.status.health.value, now_ms, why=True)
     elif known.status.message != task.status.message and task.status.message:
         yield _task(view, task, task.status.state.label, now_ms, why=True)
+
+
+# --- endpoints ------------------------------------------------------------------------------------
+
+
+def _endpoint(view: View, report: EndpointReport, at_ms: int) -> Event:
+    words = "gets traffic" if report.gets_traffic else "gets no traffic"
+    event = _task(view, view.tasks[report.task_id], words, at_ms)
+    return evolve(event, kind="endpoint", reason=report.standing.value, message=report.message)
+
+
+def _endpoints_past(view: View, service: Service) -> Iterator[Event]:
+    """Yield whether each task gets traffic now.
+
+    Rows do not say when health changed. So a serving task has the time of its start, and an unfit
+    one that of the view.
+    """
+    for report in endpoint_reports(view, service.id):
+        node = view.node_named(report.node)
+        if report.standing in (Standing.UNHEALTHY, Standing.LEAVING):
+            yield _endpoint(view, report, view.clock_ms)
+        elif report.standing is Standing.SILENT and node is not None:
+            yield _endpoint(view, report, node.since_ms)
+        elif report.standing is not Standing.WAITING:
+            yield _endpoint(view, report, view.tasks[report.task_id].status.since_ms)
+
+
+def _endpoint_changes(before: View, after: View) -> Iterator[Event]:
+    tasks = (*_differing(before.tasks, after.tasks), *_gone(before.tasks, after.tasks))
+    nodes = (node.id for node in _differing(before.nodes, after.nodes))
+    for report in traffic_changes(before, after, (task.id for task in tasks), nodes):
+        yield _endpoint(after if report.task_id in after.tasks else before, report, after.clock_ms)
 
 
 # --- services and rollouts ------------------------------------------------------------------------
@@ -285,6 +323,10 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:
         yield _node(node, f"availability {node.availability.value}", now_ms)
+    had, has = known.description.wire.problems, node.description.wire.problems
+    yield from (_node(node, "network problem", now_ms, one) for one in has if one not in had)
+    if had and not has:
+        yield _node(node, "network works", now_ms)
     if known.labels != node.labels:
         words = ", ".join(f"{key}={value}" for key, value in sorted(node.labels.items()))
         yield _node(node, "labelled", now_ms, words or "no labels any more")

@@ -55,6 +55,7 @@ COMMANDS = {
     "compose": "meshswarm.cli.compose:app",
     "config": "meshswarm.cli.config:app",
     "secret": "meshswarm.cli.secret:app",
+    "network": "meshswarm.cli.network:app",
     "volume": "meshswarm.cli.volume:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }

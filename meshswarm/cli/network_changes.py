@@ -2,16 +2,22 @@
 
 A node makes a network with other settings beside the old one, and services move there one by one.
 With overlapping address ranges an engine cannot have both networks. Then all containers must leave
-the old network first, and a rollout that keeps some of them running would stop halfway. Pure.
+the old network first, and a rollout that keeps some of them running would stop halfway.
+
+A network that spans hosts keeps its subnet, and all hosts must agree on its settings. So it changes
+only while it has no tasks, as does a network that begins or ceases to span hosts. Pure.
 """
 
 import ipaddress
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations, product
 
+from meshswarm.cli.network_specs import specs_of
+from meshswarm.cli.overlay_status import Overlay, stop_command, users_by_network
+from meshswarm.control.networks import Users
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
-from meshswarm.model.network import NetworkUse
+from meshswarm.model.network import MTU, NetworkUse
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -21,36 +27,107 @@ from meshswarm.store.view import View
 def exclusive_changes(view: View, stack: StackSpec) -> dict[str, str]:
     """Return the networks that change and cannot exist beside their old version, each with a
     description of the change."""
-    found: dict[str, str] = {}
+    local = {
+        new.name: ", ".join(changes)
+        for old, new in _versions(view, stack)
+        if _overlap(old, new) and (changes := _changes(old, new))
+    }
+    return local | _changes_across_hosts(view, stack)
+
+
+def _versions(view: View, stack: StackSpec) -> Iterator[tuple[NetworkUse, NetworkUse]]:
+    """Yield the present and the new definition of each network of each service."""
     for spec in stack.services:
         present = view.service_named(spec.name)
         had = {use.name: use for use in present.spec.task.networks} if present else {}
         for use in spec.task.networks:
             old = had.get(use.name)
-            if old is None or old.external or use.external or not _overlap(old, use):
-                continue
-            if changes := _changes(old, use):
-                found[use.name] = ", ".join(changes)
+            if old is not None and not (old.external or use.external):
+                yield old, use
+
+
+def _changes_across_hosts(view: View, stack: StackSpec) -> dict[str, str]:
+    """Return the changes of networks that span hosts before or after the deploy."""
+    found: dict[str, str] = {}
+    can_span = not Overlay(view).why_no_new_network()
+    for old, new in _versions(view, stack):
+        if old.name not in view.networks:
+            if can_span and old.why_local and not new.why_local:
+                found[new.name] = f"without `{old.why_local}` it would span hosts"
+        elif new.why_local:
+            if not old.why_local:
+                found[new.name] = f"with `{new.why_local}` it would no longer span hosts"
+        elif old.internal != new.internal:
+            found[new.name] = "`internal` differs"
+        elif old.driver_options.get(MTU) != new.driver_options.get(MTU):
+            found[new.name] = f"`{MTU}` differs"
     return found
 
 
+def needs_check(view: View, stack: StackSpec) -> bool:
+    """Return whether `refuse_stuck` could refuse the stack. `view` needs no tasks."""
+    return bool(_encrypted(stack) or exclusive_changes(view, stack))
+
+
 def refuse_stuck(view: View, stack: StackSpec) -> None:
-    """Raise `Conflict` if a rollout would wait for containers that only stop after it.
+    """Raise `Conflict` if a network cannot be encrypted as demanded, or if a rollout would wait for
+    containers that only stop after it.
 
     `view` must include the tasks.
     """
+    by_network, across = users_by_network(view), _changes_across_hosts(view, stack)
+    for use in _encrypted(stack):
+        _refuse_plain_text(view, stack, use, by_network.get(use.name, ()))
     for name, changes in exclusive_changes(view, stack).items():
-        users = [one for one in view.sorted_services() if _is_in(one.spec, name)]
-        nodes = {task.node_id for one in users for task in view.tasks_of(one.id) if task.is_live}
-        if any(_stays_used(view, stack, users, node) for node in nodes if node is not None):
-            names = [one.spec.name for one in users]
-            scaled = " ".join(f"{one}=0" for one in names)
+        users = [one for one, _ in by_network[name]]
+        if any(
+            name in across or _stays_used(view, stack, users, node) for node in _nodes(view, users)
+        ):
+            other = "`name`" if name in across else "`subnet` or `name`"
             raise Conflict(
                 f"the network {name} cannot change while its services run: {changes}",
-                details=[f"in it: {', '.join(names)}"],
-                hint="give it another `subnet` or `name`; or stop its services with `meshswarm "
-                f"service scale {scaled}`, deploy, and scale them again",
+                details=[f"in it: {', '.join(one.spec.name for one in users)}"],
+                hint=f"give it another {other}; or stop its services with "
+                f"`{stop_command(by_network[name])}`, deploy, and scale them again",
             )
+
+
+def _nodes(view: View, services: Iterable[Service]) -> set[NodeId]:
+    tasks = (task for one in services for task in view.tasks_of(one.id))
+    return {task.node_id for task in tasks if task.is_live and task.node_id is not None}
+
+
+def _encrypted(stack: StackSpec) -> list[NetworkUse]:
+    return [use for spec in specs_of(stack) for use in spec.task.networks if use.is_encrypted]
+
+
+def _refuse_plain_text(view: View, stack: StackSpec, use: NetworkUse, users: Users) -> None:
+    """Raise `Conflict` unless the network can span hosts with WireGuard between all its tasks."""
+    overlay, row = Overlay(view), view.networks.get(use.name)
+    foreign = [one for one, _ in users if one.spec.stack != stack.name]
+    if use.why_local:
+        why, helps = f"`{use.why_local}` keeps it within each host", f"remove `{use.why_local}`"
+    elif overlay.is_on_one_host:
+        why, helps = "all nodes are on one host, without an overlay", "deploy it on real hosts"
+    elif overlay.wired and not overlay.encrypting:
+        why = "no node has WireGuard"
+        helps = "install wireguard-tools on hosts with Linux 5.6 or later, and restart their nodes"
+    elif (row is None or not overlay.wired) and (why := overlay.why_no_new_network()):
+        helps = "see `meshswarm help networks`"
+    elif row is None and _nodes(view, (one for one, _ in users)):
+        why = "its tasks run in networks of their own hosts"
+        helps = f"stop them first with `{stop_command(users)}`"
+    elif (
+        row and not row.encrypted and _nodes(view, foreign) - {one.id for one in overlay.encrypting}
+    ):
+        why = "other stacks use it on nodes without WireGuard"
+        helps = "install wireguard-tools where `meshswarm node ls` shows plain text"
+    else:
+        return
+    raise Conflict(
+        f"the network {use.name} cannot be encrypted: {why}",
+        hint=f"{helps}; or remove `encrypted`, and use TLS in the services",
+    )
 
 
 def _stays_used(view: View, stack: StackSpec, users: Sequence[Service], node: NodeId) -> bool:
@@ -89,10 +166,6 @@ def _needed_by(name: str, specs: dict[str, ServiceSpec]) -> set[str]:
         found |= new
         ahead += new
     return found
-
-
-def _is_in(spec: ServiceSpec, network: str) -> bool:
-    return any(use.name == network for use in spec.task.networks)
 
 
 def _overlap(old: NetworkUse, new: NetworkUse) -> bool:

@@ -4,13 +4,12 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve
 
+from meshswarm.cli.overlay_status import earlier_manager
 from meshswarm.control.port_clashes import needs_forwarding
 from meshswarm.errors import NotFound
 from meshswarm.model.network import ENCRYPTED, EndpointMode, NetworkUse
-from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.store.versions import Behind, behind
 from meshswarm.store.view import View
 
 MOST_TOLD = 20
@@ -39,21 +38,17 @@ def fitted(view: View, spec: ServiceSpec) -> ServiceSpec:
     """
     networks = tuple(_with_encryption(view, use) for use in spec.task.networks)
     spec = evolve(spec, task=evolve(spec.task, networks=networks))
-    return spec if _earlier_manager(view) is None else _as_in_first_release(spec)
+    return spec if earlier_manager(view) is None else _as_in_first_release(spec)
 
 
 def upgrade_notes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a note if `fitted` changes these specs for a manager of an earlier release."""
-    late = _earlier_manager(view)
+    late = earlier_manager(view)
     if late is not None and any(_as_in_first_release(spec) != spec for spec in specs):
         yield (
             f"{late.name} still runs meshswarm {late.version}, so ports are published with "
             "`mode: host` and `endpoint_mode` has no effect; deploy again after the upgrade"
         )
-
-
-def _earlier_manager(view: View) -> Behind | None:
-    return behind(view, (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER))
 
 
 def _as_in_first_release(spec: ServiceSpec) -> ServiceSpec:

@@ -76,7 +76,7 @@ def ls(
         leader = cluster_status.leader_of(answers)
         return rows.nodes(view, leader.id if leader else None, cluster_status.votes_of(answers))
 
-    tables = (Table.NODES, Table.TASKS)
+    tables = (Table.NODES, Table.NETWORKS, Table.TASKS)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
 
 
@@ -257,6 +257,8 @@ async def nodes_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
     from meshswarm.store.view import Table
 
     async with asyncio.TaskGroup() as group:
-        view = group.create_task(client.read(Table.NODES, Table.TASKS), name="read nodes")
+        view = group.create_task(
+            client.read(Table.NODES, Table.NETWORKS, Table.TASKS), name="read nodes"
+        )
         answers = group.create_task(client.statuses(), name="ask managers")
     return view.result(), answers.result()

@@ -38,6 +38,7 @@ TABLES = (
     Table.RUNS,
     Table.JOBS,
     Table.HELD_VOLUMES,
+    Table.NETWORKS,
 )
 LINES_MAX = 20
 """Services with more slots are summarised, and at most this number of slots is listed in errors."""

@@ -13,6 +13,7 @@ from enum import Enum
 import attrs
 
 from meshswarm.cli.output import Column, Listing, Row
+from meshswarm.cli.overlay_status import Overlay
 from meshswarm.cli.voting_notes import Votes
 from meshswarm.control.filters import addresses_of
 from meshswarm.ids import NodeId
@@ -21,6 +22,7 @@ from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Revision, Service, ServiceSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
 from meshswarm.store.view import View
 
 UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)
@@ -114,6 +116,8 @@ def service_document(view: View, service: Service) -> Row:
         "rollout": None if rollout is None else _rollout_row(rollout),
         "run": None if service.id not in view.runs else run_row(view.runs[service.id]),
         "revisions": [_revision_row(revision) for revision in revisions],
+        "virtual_addresses": virtual_addresses(view, service),
+        "endpoints": plain(endpoint_reports(view, service.id)),
         "tasks": [dict(task_row(view, task)) for task in view.tasks_of(service.id)],
     }
 
@@ -209,6 +213,7 @@ def _of_its_node(view: View, task: Task) -> str:
 
 def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
     """List the nodes that ever registered. `votes` says which managers vote."""
+    overlay = Overlay(view)
     return Listing(
         columns=(
             Column("NAME", "name", is_kept=True),
@@ -217,15 +222,16 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
             Column("AVAILABILITY", "availability"),
             Column("TASKS", "tasks"),
             Column("RUNTIMES", "runtimes"),
+            Column("OVERLAY", "overlay"),
             Column("VERSION", "version"),
             Column("ADDRESS", "address"),
             Column("ID", "id", is_wide=True),
             Column("IP", "ip", is_wide=True),
             Column("LABELS", "labels", is_wide=True),
             Column("ENGINE", "engine_version", is_wide=True),
-            Column("MESSAGE", "message", is_note=True),
+            Column("MESSAGE", _node_notes, is_note=True),
         ),
-        rows=[node_row(view, node, leader, votes) for node in view.sorted_nodes()],
+        rows=[node_row(view, node, leader, votes, overlay) for node in view.sorted_nodes()],
     )
 
 
@@ -238,6 +244,12 @@ def _state(row: Row) -> str:
     return "restarting" if row["restarting"] else str(row["state"])
 
 
+def _node_notes(row: Row) -> str:
+    problems = row["network_problems"]
+    assert isinstance(problems, list), f"a list, not {problems!r}"
+    return "; ".join(str(one) for one in (row["message"], *problems) if one)
+
+
 def _role(row: Row) -> str:
     """Return the role, and whether a manager has no vote."""
     if row["leader"]:
@@ -245,8 +257,15 @@ def _role(row: Row) -> str:
     return f"{row['role']}, no vote" if row["votes"] is False else str(row["role"])
 
 
-def node_row(view: View, node: Node, leader: NodeId | None, votes: Votes = Votes()) -> Row:
-    """Return the row of a node."""
+def node_row(
+    view: View,
+    node: Node,
+    leader: NodeId | None,
+    votes: Votes = Votes(),
+    overlay: Overlay | None = None,
+) -> Row:
+    """Return the row of a node. The rows of one view can share its `overlay`."""
+    overlay = overlay or Overlay(view)
     is_manager = node.role is NodeRole.MANAGER
     no_vote = votes.why_not(node.id) if is_manager else ""
     return {
@@ -266,6 +285,8 @@ def node_row(view: View, node: Node, leader: NodeId | None, votes: Votes = Votes
         "engine_version": node.description.engine_version,
         "version": node.description.meshswarm_version,
         "message": node.message or no_vote,
+        "overlay": overlay.transport_of(node).value,
+        "network_problems": overlay.troubles(node),
         "since": instant(node.since_ms),
         "held_since": instant(node.held_since_ms),
         "downs": [instant(at_ms) for at_ms in node.downs_ms],

@@ -2,7 +2,8 @@
 
 The document of `simulate -o json` has `index`, `span_ms`, `assumed`, `timeline` (at_ms, kind,
 service, slot, node, message), `left_out`, and `services` (name, wanted_before, serving_before,
-wanted, serving, longest_outage_ms, is_out, longest_short_ms, is_short, moved, down, summary).
+wanted, serving, longest_outage_ms, is_out, longest_short_ms, is_short, moved, down, summary,
+endpoints).
 """
 
 from collections.abc import Iterator, Sequence
@@ -12,7 +13,7 @@ from meshswarm.cli.messages import count
 from meshswarm.cli.output import Column, Listing
 from meshswarm.cli.rows import plain
 from meshswarm.sim.forecast import Down, Forecast, Move, Question, ServiceForecast
-from meshswarm.sim.outage_log import TimelineEvent
+from meshswarm.sim.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.store.view import View
 
 MAX_ALIKE = 4
@@ -61,7 +62,7 @@ def preamble(view: View, question: Question) -> Iterator[str]:
 def timeline(found: Forecast) -> Iterator[str]:
     """Yield a line for each event. Many similar events share a line."""
     rows: list[tuple[str, str, str]] = []
-    for _, alike in groupby(found.timeline, key=_likeness):
+    for _, alike in groupby(sorted(found.timeline, key=_moment), key=_likeness):
         group = list(alike)
         if len(group) <= MAX_ALIKE:
             rows += [(lasting(one.at_ms), _who(one), _what(one)) for one in group]
@@ -74,6 +75,11 @@ def timeline(found: Forecast) -> Iterator[str]:
     if found.left_out:
         yield f"and {found.left_out} more"
     yield f"{'nothing happens' if not rows else ''}\nafter {lasting(found.span_ms)}:".lstrip("\n")
+
+
+def _moment(event: TimelineEvent) -> tuple[float, bool]:
+    """Sort by the printed time. Traffic comes last, so that it does not part similar events."""
+    return round(event.at_ms / 1_000, 1), event.kind in (TRAFFIC, NO_TRAFFIC)
 
 
 def _likeness(event: TimelineEvent) -> tuple[object, ...]:
@@ -97,6 +103,8 @@ def _what(event: TimelineEvent) -> str:
             return f"{verb} on {event.node}{said}"
         case "healthy" | "unhealthy":
             return f"is {event.kind} on {event.node}{said}"
+        case "traffic" | "no_traffic":
+            return f"gets {event.kind.replace('_', ' ')} on {event.node}{said}"
         case "waiting":
             return f"waits{said}"
         case "stopping":
@@ -120,6 +128,8 @@ def _together(group: Sequence[TimelineEvent]) -> str:
         "failed": "failed",
         "healthy": "are healthy",
         "unhealthy": "are unhealthy",
+        TRAFFIC: "get traffic",
+        NO_TRAFFIC: "get no traffic",
         "waiting": "wait",
         "stopping": "are told to stop",
         "shutdown": "have stopped",

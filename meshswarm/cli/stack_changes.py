@@ -6,6 +6,7 @@ from typing import Any
 import attrs
 from attrs import evolve, frozen
 
+from meshswarm.cli.network_specs import fitted_stack
 from meshswarm.cli.rows import plain
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project_files import Writable
@@ -54,7 +55,7 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
     """Return the stack, with the present number of replicas where its file does not set one.
 
     So a deploy does not undo `service scale`. Services also keep the data that they write, see
-    `with_kept_data`.
+    `with_kept_data`, and their networks and ports are fitted to the cluster.
     """
 
     def kept(spec: ServiceSpec) -> ServiceSpec:
@@ -66,7 +67,7 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
         is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
         return evolve(spec, replicas=present.spec.replicas) if is_alike else spec
 
-    return evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services)))
+    return fitted_stack(view, evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services))))
 
 
 def with_kept_data(

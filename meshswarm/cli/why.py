@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from itertools import groupby
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 import typer
 
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from meshswarm.control.why import Exit, SlotReport, WhyReport
     from meshswarm.control.why_job import JobReport
     from meshswarm.ids import TaskId
+    from meshswarm.model.service import Service
+    from meshswarm.store.view import View
 
     LastLines = dict[TaskId, list[str]]
 
@@ -33,6 +35,8 @@ def why(
 ) -> None:
     """Explain why a service does not run as it should.
 
+    The command also says which tasks get traffic, and why others do not.
+
     For a job, the command shows the next scheduled time, which scheduled runs were skipped and why,
     and the state of the last run. A single run is named `JOB-NUMBER`.
 
@@ -47,7 +51,9 @@ def why(
     options = options_of(ctx, output, stale=stale)
     moment, is_read = now_ms(), options.format in (Format.TABLE, Format.WIDE)
 
-    async def look(client: "Client") -> "tuple[JobReport | None, WhyReport | None, LastLines]":
+    async def look(
+        client: "Client",
+    ) -> "tuple[View, JobReport | None, WhyReport | None, LastLines]":
         view = await client.read()
         job = view.job_named(service)
         if job is not None and view.service_named(service) is None:
@@ -55,19 +61,34 @@ def why(
             report = of_job.run
         else:
             of_job, report = None, explain(view, view.find_service(service), moment)
-        return of_job, report, await _crashes(client, report) if report and is_read else {}
+        return view, of_job, report, await _crashes(client, report) if report and is_read else {}
 
-    of_job, report, written = ask(options, look)
+    view, of_job, report, written = ask(options, look)
+    traffic = {} if of_job else traffic_document(view, view.find_service(service))
     if options.format in (Format.JSON, Format.YAML):
-        show_document(options, plain(of_job or report))
+        show_document(options, cast("dict[str, object]", plain(of_job or report)) | traffic)
         return
     lines = [] if of_job is None or options.format is Format.NAME else [*of_job.summary]
     if report is not None:
         is_short = options.format is Format.NAME
         slots = (_name(report, slot) for slot in report.slots)
         lines += slots if is_short else in_lines(report, moment, written)
+    if is_read and traffic.get("traffic"):
+        lines += ["", *traffic["traffic"]]
     if lines:
         print("\n".join(lines))
+
+
+def traffic_document(view: "View", service: "Service") -> dict[str, Any]:
+    """Return where the service's traffic goes, in sentences and for each task."""
+    from meshswarm.cli.network_warnings import service_warnings
+    from meshswarm.cli.rows import plain
+    from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
+
+    return {
+        "traffic": [*traffic_sentences(view, service), *service_warnings(view, service)[:MAX_TOLD]],
+        "endpoints": plain(endpoint_reports(view, service.id)),
+    }
 
 
 async def _crashes(client: "Client", report: "WhyReport") -> "LastLines":

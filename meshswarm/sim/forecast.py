@@ -18,6 +18,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.network.traffic_report import EndpointReport, endpoint_reports
 from meshswarm.raft.quorum import majority_of
 from meshswarm.sim.clock import Clock, EventLoop
 from meshswarm.sim.hosts import Host
@@ -105,6 +106,8 @@ class ServiceForecast:
     down: tuple[Down, ...]
     summary: tuple[str, ...]
     """The state of the service's rollout, in sentences."""
+    endpoints: tuple[EndpointReport, ...] = ()
+    """Which tasks get traffic in the end."""
 
 
 @frozen(kw_only=True)
@@ -313,6 +316,7 @@ class _Model:
             moved=_moves(was, now),
             down=() if service is None else tuple(self._down(service, was, now)),
             summary=() if service is None else self._summary(service),
+            endpoints=tuple(endpoint_reports(self.ideal.view, service_id)),
         )
 
     def _summary(self, service: Service) -> tuple[str, ...]:

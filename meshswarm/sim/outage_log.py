@@ -18,6 +18,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Mode, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.network.traffic_report import traffic_changes
 from meshswarm.sim.clock import Clock
 from meshswarm.sim.hosts import Host
 from meshswarm.store.apply import Applied
@@ -26,6 +27,9 @@ from meshswarm.store.view import Key, Table, View
 
 MAX_EVENTS = 10_000
 """The most events in a timeline. Later ones are only counted."""
+
+TRAFFIC, NO_TRAFFIC = "traffic", "no_traffic"
+"""The kinds of events in which a task begins and ceases to get new connections."""
 
 SERVING = (Health.NONE, Health.HEALTHY)
 
@@ -38,7 +42,7 @@ class TimelineEvent:
     """The time since the change that the forecast is about."""
     kind: str
     """`node`, `managers`, `rollout` or `service`. For tasks: `placed`, `running`, `healthy`,
-    `unhealthy`, `waiting`, `stopping`, or the state in which the task ended."""
+    `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the task's final state."""
     service: str | None = None
     slot: str | None = None
     """`SERVICE.SLOT`, or `SERVICE.NODE` for a global service."""
@@ -214,8 +218,8 @@ def _services(before: View, after: View, changed: frozenset[Key]) -> set[Service
 def events(
     before: View, after: View, changed: frozenset[Key], at_ms: int
 ) -> Iterator[TimelineEvent]:
-    """Yield the events that these changed rows stand for: nodes first, then services, rollouts and
-    tasks."""
+    """Yield the events that these changed rows stand for: nodes first, then services, rollouts,
+    tasks and their traffic."""
     keys = sorted(changed, key=lambda item: (_ORDER.get(item[0], 9), item[1]))
     tasks: list[tuple[Task | None, Task]] = []
     for table, key in keys:
@@ -240,6 +244,17 @@ def events(
                 node=node.name if node else None,
                 message=message,
             )
+    task_ids = (TaskId(key) for table, key in keys if table is Table.TASKS)
+    node_ids = (NodeId(key) for table, key in keys if table is Table.NODES)
+    for report in traffic_changes(before, after, task_ids, node_ids):
+        yield TimelineEvent(
+            at_ms=at_ms,
+            kind=TRAFFIC if report.gets_traffic else NO_TRAFFIC,
+            service=report.service,
+            slot=report.name,
+            node=report.node,
+            message=report.message,
+        )
 
 
 _ORDER = {Table.NODES: 0, Table.SERVICES: 1, Table.ROLLOUTS: 2, Table.TASKS: 3}

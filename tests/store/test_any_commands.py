@@ -39,6 +39,7 @@ def _rebuilt(view: View) -> View:
         secrets_keys=tuple(view.secrets_keys.values()),
         runs=tuple(view.runs.values()),
         jobs=tuple(view.jobs.values()),
+        networks=tuple(view.networks.values()),
         held_volumes=tuple(view.held_volumes.values()),
     )
 
@@ -92,6 +93,7 @@ def _keys(view: View) -> set[Key]:
         *((Table.KEPT_FILES, key) for key in view.kept_files),
         *((Table.SECRETS_KEYS, key) for key in view.secrets_keys),
         *((Table.RUNS, key) for key in view.runs),
+        *((Table.NETWORKS, key) for key in view.networks),
         *((Table.JOBS, key) for key in view.jobs),
         *((Table.REVISIONS, f"{s}/{n}") for s, rows in view.revisions.items() for n in rows),
     }

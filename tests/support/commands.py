@@ -7,8 +7,10 @@ from attrs import evolve
 from hypothesis import strategies as st
 
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Version
+from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.job import FireVerdict, JobSpec, RunPhase, RunReason, Schedule
+from meshswarm.model.network import Network, NetworkUse, Wire
 from meshswarm.model.node import Availability, NodeDescription, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, ServiceSpec
@@ -60,6 +62,7 @@ from meshswarm.store.job_commands import (
     RunJob,
     SetRun,
 )
+from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.view import Id, View
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
@@ -102,6 +105,7 @@ def specs(draw: st.DrawFn, stack: str | None = None) -> ServiceSpec:
         replicas=draw(st.sampled_from([0, 1, 3, 100_001])),
         environment={"REVISION": draw(st.sampled_from("ab"))},
         files=draw(uses),
+        networks=draw(st.sampled_from([(), (NetworkUse(name="x"),)])),
         reload=draw(st.none() | st.just(Reload(signal="SIGHUP"))),
     )
 
@@ -135,6 +139,14 @@ nodes, services, tasks = places.map(NodeId), places.map(ServiceId), places.map(T
 jobs = places.map(JobId)
 volumes = st.sampled_from([("a",), ("b",), ("a", "b"), ()])
 labels = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xy"))
+wires = st.sampled_from([Wire(), Wire(address="192.0.2.1", pool=DEFAULT_POOL, mtu=1_450)])
+networks = st.builds(
+    Network,
+    name=st.sampled_from("xy"),
+    pool=st.sampled_from([DEFAULT_POOL, DEFAULT_POOL, "10.8.0.0/16"]),
+    number=st.integers(1, 2),
+    mtu=st.just(1_450),
+)
 reports = st.lists(st.builds(TaskReport, task_id=tasks, status=statuses), max_size=3).map(tuple)
 
 simple: st.SearchStrategy[Simple] = st.one_of(
@@ -181,7 +193,7 @@ simple: st.SearchStrategy[Simple] = st.one_of(
         address=st.just("127.0.0.1:4747"),
         incarnation=st.integers(0, 2),
         labels=labels,
-        description=st.builds(NodeDescription, hostname=st.sampled_from("ab")),
+        description=st.builds(NodeDescription, hostname=st.sampled_from("ab"), wire=wires),
     ),
     st.builds(ReportTasks, node_id=nodes, reports=reports),
     st.builds(SetNodeState, node_id=nodes, state=st.sampled_from(NodeState), message=messages),
@@ -263,6 +275,9 @@ simple: st.SearchStrategy[Simple] = st.one_of(
         names=volumes,
         placed_at=st.integers(0, 3).map(Index),
     ),
+    st.builds(NumberNode, node_id=nodes, number=st.sampled_from([0, 1, 2, 255])),
+    st.builds(PutNetwork, network=networks),
+    st.builds(ForgetNetwork, name=st.sampled_from("xy")),
     st.builds(ForgetNode, node_id=nodes),
     st.builds(RecordNodeEvent, node_id=nodes, event=st.just("down"), message=messages),
     st.builds(

@@ -15,14 +15,17 @@ from meshswarm.cli import (
     job_rows,
     join_tokens,
     log_stream,
+    network_rows,
     rows,
     simulate_output,
     task_list,
     top_rows,
     volume,
+    why,
 )
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.doctor.finding import Level
+from meshswarm.cli.overlay_status import Transport
 from meshswarm.cli.stack_changes import Change
 from meshswarm.cli.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.control.why import Exit, SlotReport, WhyReport
@@ -32,9 +35,10 @@ from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, UpdateOrder
 from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.task import DesiredState, Health, TaskState
+from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
-from tools.references import manager_keys
+from tools.references import manager_keys, network_keys
 from tools.references.source import fields_of, keys_of
 
 
@@ -59,6 +63,7 @@ def _listed(words: Iterable[str]) -> str:
 
 COMMON = {
     "created_at": "When it was created",
+    "endpoints": "Its [endpoints](#endpoints)",
     "exit_code": "Exit code of the process that ended",
     "failed": "Failed tasks that are not tried again",
     "id": "Its id",
@@ -122,6 +127,7 @@ SECTIONS = (
             "rollout": "The last rollout",
             "run": "The run of a job",
             "revisions": "Kept revisions: `number`, `created_at`, `image`, `command`",
+            "virtual_addresses": "Its address in each network that spans hosts",
             "tasks": "Its tasks",
         },
     ),
@@ -171,6 +177,8 @@ SECTIONS = (
             "engine_version": "Version of its container engine",
             "since": "When its state changed",
             "held_since": "Since when the mass-outage guard keeps it from counting as down",
+            "overlay": f"Its traffic to other hosts: {one_of(Transport)}",
+            "network_problems": "What keeps traffic from it, and what helps",
             "downs": "When it was last down",
             "trusted_at": "When an unstable node gets new tasks again",
         },
@@ -330,13 +338,18 @@ SECTIONS = (
             "since": "Since when the slot is bound to that node; null if it has left it",
         },
     ),
+    Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
+    Section(
+        "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT
+    ),
     Section(
         "Events",
         "`events` and `service events`, one object a line",
         keys_of(event_history.Event.row),
         {
             "at": "When it happened",
-            "kind": "`task`, `service`, `rollout`, `node`, `stack`, `config`, `secret` or `user`",
+            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, "
+            "`stack`, `config`, `secret` or `user`",
             "name": "What it happened to; for `user`, who asked",
             "event": "What happened",
             "id": "Id of the object",
@@ -388,12 +401,13 @@ SECTIONS = (
     Section(
         "Explanation of a service",
         "`why`; for a job, `run` of the document",
-        fields_of(WhyReport),
+        [*fields_of(WhyReport), *keys_of(why.traffic_document)],
         {
             "desired": "Slots that the service should have",
             "healthy": "Slots that run and are healthy, or have completed",
             "summary": "The state in sentences",
             "slots": "The other slots",
+            "traffic": "Where its traffic goes, in sentences; not for a job",
         },
     ),
     Section(

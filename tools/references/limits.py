@@ -9,7 +9,7 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
-from meshswarm.model import node
+from meshswarm.model import addresses, node
 from meshswarm.store import revisions
 from meshswarm.store.handlers import agents, configs, files, jobs, members, placements, users
 
@@ -59,6 +59,28 @@ LIMITS = {
         Limit("Size of a secret", f"{_number(files.MAX_SECRET_BYTES)} bytes", REFUSED),
         Limit("Configs and secrets of a service", _number(files.MAX_FILES), REFUSED),
         Limit("Deadline of a drain", f"{users.MAX_DRAIN_S // 86_400} days", REFUSED),
+    ),
+    "Networks across hosts": (
+        Limit(
+            "Nodes in the overlay",
+            _number(addresses.MAX_WIRED_NODES),
+            "The networks of further nodes stay within their hosts",
+        ),
+        Limit(
+            "Networks, with the default `[network] pool`",
+            _number(len(addresses.network_numbers(addresses.DEFAULT_POOL))),
+            "Further networks stay within each host",
+        ),
+        Limit(
+            "Virtual addresses of a network",
+            _number(addresses.MAX_ADDRESSED_SERVICES),
+            "The names of further services lead to their tasks, as with `dnsrr`",
+        ),
+        Limit(
+            "Tasks of a network",
+            _number(addresses.MAX_ADDRESSED_TASKS),
+            "Further tasks get no address in it, and do not reach the others",
+        ),
     ),
     "What the cluster remembers": (
         Limit(

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.answers import Answer
+from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 
 
@@ -47,3 +48,5 @@ class ClusterFacts:
     """The nodes by name, or None if no leader answered."""
     hosts: Mapping[str, HostReading] = Factory(dict)
     """The facts that agents reported, by the name of the node."""
+    networks: tuple[Network, ...] = ()
+    """The networks that span hosts."""

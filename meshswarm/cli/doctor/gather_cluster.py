@@ -11,7 +11,7 @@ from meshswarm.cli.cluster_status import leader_of
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -30,12 +30,14 @@ async def gather_cluster(client: "Client") -> ClusterFacts:
     """Return the facts about the cluster of this client."""
     first = await client.statuses()  # the time of the first question includes connecting
     answers = [_newest(pair) for pair in zip(first, await client.statuses(), strict=True)]
-    nodes = None if leader_of(answers) is None else await _nodes(client)
+    view = None if leader_of(answers) is None else await _read(client)
+    nodes = None if view is None else tuple(view.sorted_nodes())
     return ClusterFacts(
         answers=tuple(answers),
         client_version=__version__,
         nodes=nodes,
         hosts=await _hosts(client, nodes or ()),
+        networks=() if view is None else tuple(view.networks.values()),
     )
 
 
@@ -45,11 +47,11 @@ def _newest(answers: tuple[Answer, Answer]) -> Answer:
     return first if second.status is None and first.status is not None else second
 
 
-async def _nodes(client: "Client") -> tuple[Node, ...] | None:
-    """Return the nodes, or None if no leader answers."""
+async def _read(client: "Client") -> View | None:
+    """Return the nodes and networks, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            return tuple((await client.read(Table.NODES)).sorted_nodes())
+            return await client.read(Table.NODES, Table.NETWORKS)
     except (MeshswarmError, TimeoutError):
         return None
 

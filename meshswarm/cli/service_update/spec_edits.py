@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import typer
 from attrs import evolve
 
-from meshswarm.cli.network_specs import as_known
+from meshswarm.cli.network_specs import as_known, fitted, upgrade_notes
 from meshswarm.cli.pair_arguments import split_pair
 from meshswarm.compose import parse_text, ports
 from meshswarm.compose.diagnostics import Unfit
@@ -26,16 +26,22 @@ LEAST_BYTES = 6 << 20
 """The least memory that an engine gives a container. A smaller number probably lacks its unit."""
 
 
-def put(name: str, edits: Sequence[Edit]) -> Callable[[View], Command]:
+def put(
+    name: str, edits: Sequence[Edit], note: Callable[[str], None] | None = None
+) -> Callable[[View], Command]:
     """Return the command that makes these edits.
 
-    The cluster refuses the command if somebody else changes the service meanwhile.
+    The cluster refuses the command if somebody else changes the service meanwhile. `note` is told
+    if the cluster cannot apply an edit yet.
     """
 
     def make(view: View) -> Command:
         service = view.find_service(name)
         spec = as_known(view, service.spec, _edited(service.spec, edits))
-        return PutService(spec=spec, version=service.version)
+        if note is not None:
+            for text in upgrade_notes(view, [spec]):
+                note(f"note: {text}")
+        return PutService(spec=fitted(view, spec), version=service.version)
 
     return make
 

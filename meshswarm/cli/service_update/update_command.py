@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshswarm.cli.arguments import Service, Services
+from meshswarm.cli.messages import say
 from meshswarm.cli.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.service_update import flags
 
@@ -42,7 +43,7 @@ def update(
     changes = flags.edits(given)
     carry_out(
         options_of(ctx, output),
-        spec_edits.put(service, changes),
+        spec_edits.put(service, changes, say),
         *([spec_edits.forced(service, changes)] if force else []),
         detach=detach,
         timeout_s=timeout,

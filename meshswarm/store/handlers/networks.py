@@ -62,14 +62,17 @@ class Addressing:
     def addressed(self, task: Task) -> Task:
         """Return the task with an address in each of its networks that spans hosts.
 
-        The task gets none if its node cannot join such networks, or if the network is full.
+        The task gets none if its node cannot join such networks, if it would send the traffic of an
+        encrypted network as plain text, or if the network is full.
         """
         view = self._view
         if not view.networks or task.node_id is None or not view.nodes[task.node_id].is_wired:
             return task
         uses = view.spec_of(task).task.networks
-        rows = (view.networks.get(use.name) for use in uses if not use.why_local)
-        found = {row.name: address for row in rows if row and (address := self._take(row, task))}
+        named = (view.networks.get(use.name) for use in uses if not use.why_local)
+        has_key = bool(view.nodes[task.node_id].description.wire.public_key)
+        rows = (row for row in named if row and (has_key or not row.encrypted))
+        found = {row.name: address for row in rows if (address := self._take(row, task))}
         return altered(task, addresses=found) if found else task
 
     def _take(self, network: Network, task: Task) -> str | None:

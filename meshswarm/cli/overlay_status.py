@@ -1,0 +1,133 @@
+"""Say which nodes are in the overlay and which networks span hosts, or why not. Pure.
+
+The view needs the tables of nodes and networks; for `why_local` also that of services.
+"""
+
+from enum import Enum
+
+from meshswarm.control.networks import Users, pool_of
+from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
+from meshswarm.model.network import NetworkUse
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.service import Service
+from meshswarm.store.versions import Behind, behind, is_earlier
+from meshswarm.store.view import View
+
+
+class Transport(Enum):
+    """How the traffic of tasks travels between hosts."""
+
+    ENCRYPTED = "encrypted"
+    PARTLY = "partly encrypted"
+    PLAIN = "plain text"
+    ONE_HOST = "one host"
+    """The cluster is on loopback, so it needs no overlay."""
+    NONE = "not joined"
+
+
+class Overlay:
+    """The overlay of a cluster, as one view shows it."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self.pool = pool_of(view)
+        nodes = view.sorted_nodes()
+        self.wired = [node for node in nodes if node.is_wired]
+        self.encrypting = [node for node in self.wired if node.description.wire.public_key]
+        self.is_on_one_host = bool(nodes) and all(one.description.wire.is_loopback for one in nodes)
+        self._is_full = sum(node.number > 0 for node in nodes) >= MAX_WIRED_NODES
+        self._late = earlier_manager(view)
+
+    @property
+    def transport(self) -> Transport:
+        """Return how traffic travels in the overlay as a whole. Encryption takes both ends."""
+        if not self.wired:
+            return Transport.ONE_HOST if self.is_on_one_host else Transport.NONE
+        if len(self.encrypting) == len(self.wired):
+            return Transport.ENCRYPTED
+        return Transport.PARTLY if len(self.encrypting) > 1 else Transport.PLAIN
+
+    def transport_of(self, node: Node) -> Transport:
+        """Return how traffic travels between this node and the others."""
+        wire = node.description.wire
+        if not node.is_wired:
+            return Transport.ONE_HOST if wire.is_loopback else Transport.NONE
+        return self.transport if wire.public_key else Transport.PLAIN
+
+    def obstacle(self, node: Node) -> str:
+        """Return why the node is not in the overlay, and what helps; empty if nothing is wrong."""
+        wire = node.description.wire
+        if node.is_wired or wire.is_loopback:
+            return ""
+        if is_earlier(node):
+            return (
+                f"meshswarm {node.description.meshswarm_version} has no networks across hosts: "
+                "upgrade it (`meshswarm help upgrade`)"
+            )
+        if self._late is not None:
+            return f"the overlay begins once all managers are upgraded, also {self._late.name}"
+        if not wire.is_usable:
+            return wire.obstacle
+        if wire.pool != self.pool:
+            return (
+                f"its pool {wire.pool} is not the cluster's: "
+                f'set `[network] pool = "{self.pool}"` in its settings, and restart it'
+            )
+        if self._is_full:
+            return (
+                f"the overlay is full with {MAX_WIRED_NODES} nodes: "
+                "remove one with `meshswarm node rm`"
+            )
+        return ""
+
+    def troubles(self, node: Node) -> list[str]:
+        """Return the node's obstacle and problems. Those of a node that is down are outdated."""
+        found = (self.obstacle(node), *node.description.wire.problems)
+        return [] if node.state is NodeState.DOWN else [one for one in found if one]
+
+    def why_local(self, name: str, users: Users) -> str:
+        """Return why the network does not span hosts, and what helps; empty if it does."""
+        if name in self._view.networks:
+            return ""
+        if self.is_on_one_host:
+            return "all nodes are on one host"
+        own = [use for _, use in users if not use.external]
+        if not own:
+            return "no stack defines it; remove `external` in one of them"
+        if all(use.why_local for use in own):
+            return f"its `{own[0].why_local}` keeps it within each host; remove that"
+        return self.why_no_new_network() or (
+            "its tasks began before it could span hosts; stop them all with "
+            f"`{stop_command(users)}`, and start them again"
+        )
+
+    def why_no_new_network(self) -> str:
+        """Return why no further network can span hosts, and what helps; empty if one can."""
+        if not self.wired:
+            return "no node is in the overlay; `meshswarm node ls` says why"
+        if len(self._view.networks) >= len(network_numbers(self.pool)):
+            return f"the pool {self.pool} has no subnet left; remove a stack that has one"
+        return ""
+
+
+def earlier_manager(view: View) -> Behind | None:
+    """Return a manager that runs an earlier release, if any."""
+    return behind(view, (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER))
+
+
+def users_by_network(view: View) -> dict[str, list[tuple[Service, NetworkUse]]]:
+    """Return the services of each network, sorted by name."""
+    found: dict[str, list[tuple[Service, NetworkUse]]] = {}
+    for service in view.sorted_services():
+        for use in service.spec.task.networks:
+            found.setdefault(use.name, []).append((service, use))
+    return found
+
+
+def stop_command(users: Users) -> str:
+    """Return the commands that stop all these services. A global service cannot be scaled."""
+    specs = [service.spec for service, _ in users]
+    scaled = " ".join(f"{one.name}=0" for one in specs if not one.mode.is_global)
+    removed = " ".join(one.name for one in specs if one.mode.is_global)
+    steps = (("scale", scaled), ("rm", removed))
+    return " && ".join(f"meshswarm service {verb} {names}" for verb, names in steps if names)

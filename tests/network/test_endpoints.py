@@ -1,0 +1,84 @@
+"""Which tasks get traffic, and what users are told about it."""
+
+from attrs import evolve
+from hypothesis import given
+from hypothesis import strategies as st
+
+from meshswarm.ids import TaskId
+from meshswarm.model.network import Port
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import DesiredState, Health, TaskState
+from meshswarm.network.endpoints import Standing, chosen, endpoint_of, standing_of
+from meshswarm.network.traffic_report import traffic_changes, traffic_sentences
+from meshswarm.store.view import View
+from tests.support.builders import node, service, task, view
+
+WEB = service("web", ports=(Port(target=80, published=8080, is_ingress=True),))
+N1, N2 = node("n1"), node("n2")
+
+conditions = st.tuples(
+    st.just(TaskState.RUNNING) | st.sampled_from(TaskState),
+    st.sampled_from([DesiredState.RUNNING, DesiredState.SHUTDOWN]),
+    st.sampled_from(Health),
+)
+
+
+@st.composite
+def views(draw: st.DrawFn) -> View:
+    nodes = (N1, evolve(N2, state=draw(st.sampled_from(NodeState))))
+    tasks = [
+        task(WEB, slot, nodes[slot % 2], state, desired=desired, health=health)
+        for slot, (state, desired, health) in enumerate(draw(st.lists(conditions, max_size=4)), 1)
+    ]
+    return view(nodes, [WEB], tasks)
+
+
+def served(of: View) -> set[TaskId]:
+    endpoints = (one for row in of.tasks.values() if (one := endpoint_of(of, row)))
+    return {one.task_id for one in chosen(endpoints)}
+
+
+@given(views())
+def test_healthy_tasks_get_all_traffic_and_failing_ones_never_any(of: View) -> None:
+    silent = {n.id for n in of.nodes.values() if n.state in (NodeState.SUSPECT, NodeState.DOWN)}
+    rows = [one for one in of.tasks.values() if one.status.state is TaskState.RUNNING]
+    usable = {t.id for t in rows if t.status.health not in (Health.UNHEALTHY, Health.NOT_READY)}
+    healthy = {t.id for t in rows if t.is_live and t.is_healthy and t.node_id not in silent}
+    assert served(of) <= usable
+    assert bool(served(of)) == bool(usable)
+    assert not healthy or healthy == served(of)
+
+
+@given(views(), views(), st.integers(0, 4))
+def test_the_reported_changes_are_the_real_ones(before: View, other: View, kept: int) -> None:
+    rows = {**other.tasks, **{one.id: one for one in before.tasks.values() if one.slot <= kept}}
+    after = view(other.nodes.values(), [WEB], rows.values())
+    ids = [one for one in {*before.tasks, *rows} if before.tasks.get(one) != rows.get(one)]
+    told = [(one.task_id, one.gets_traffic) for one in traffic_changes(before, after, ids, [N2.id])]
+    assert sorted(told) == sorted(
+        (one, one in served(after)) for one in served(before) ^ served(after)
+    )
+
+
+def test_tasks_serve_on_while_their_node_restarts() -> None:
+    restarting = evolve(N1, state=NodeState.SUSPECT, restart_ms=60_000)
+    assert standing_of(task(WEB, 1, N1), restarting) is Standing.SERVING
+
+
+def test_only_valid_ports_on_all_addresses_lead_to_a_task() -> None:
+    row = task(WEB, 1, N1)
+    published = ("", "127.0.0.1:1->80/tcp", "0.0.0.0:65536->80/tcp", "0.0.0.0:32768->80/tcp")
+    row = evolve(row, status=evolve(row.status, published=published))
+    found = endpoint_of(view([N1], [WEB], [row]), row)
+    assert {"80/tcp": 32768} == (found and found.host_ports)
+
+
+def test_the_sentences_say_who_gets_traffic_and_why_others_do_not() -> None:
+    tasks = [task(WEB, 1, N1, health=Health.NOT_READY), task(WEB, 2, N1, health=Health.STARTING)]
+    assert list(traffic_sentences(view([N1], [WEB], tasks), WEB)) == [
+        "web is reached on every node at 8080/tcp",
+        "traffic goes to web.2 on n1: the health check has not passed yet, but no task is fitter",
+        "no traffic goes to web.1 on n1: the readiness probe fails",
+    ]
+    nobody = "no task gets traffic, so new connections fail"
+    assert nobody in traffic_sentences(view([N1], [WEB], tasks[:1]), WEB)
