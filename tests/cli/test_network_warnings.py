@@ -15,6 +15,7 @@ from meshswarm.store.commands import PutStack
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, then, with_task
 
 ANYWHERE = Placement()
+LOCAL = "does not span hosts, since no node is in the overlay; `meshswarm node ls` says why"
 
 
 def view_of(
@@ -34,8 +35,8 @@ def view_of(
 
 def test_services_of_one_network_on_several_nodes_are_told() -> None:
     assert view_of("n1", "n2") == [
-        "shop_web on n1 cannot reach db: it runs on n2, and names work within a host. "
-        "Under web: x-meshswarm: {placement: {affinity: [db]}}"
+        f"shop_web on n1 cannot reach db on n2: the network shop_default {LOCAL}. "
+        "Or run them together; under web: x-meshswarm: {placement: {affinity: [db]}}"
     ]
 
 
@@ -51,8 +52,8 @@ def test_many_services_on_several_nodes_are_one_warning(capsys: pytest.CaptureFi
         view = with_task(view, spec.name, 1, node, TaskState.RUNNING)
     warn_of_names(view, "shop")
     assert capsys.readouterr().err == (
-        "warning: the services of shop run on several nodes, and names work within a host: worker "
-        "cannot reach db, web cannot reach redis, web cannot reach worker. To run all on one node: "
+        "warning: in shop, worker cannot reach db, web cannot reach redis, web cannot reach "
+        f"worker: the network shop_default {LOCAL}. Or run all on one node: "
         "x-meshswarm: {placement: {affinity: [db]}} under all but db\n"
     )
 
@@ -60,7 +61,7 @@ def test_many_services_on_several_nodes_are_one_warning(capsys: pytest.CaptureFi
 def test_a_line_that_the_file_has_already_is_not_advised() -> None:
     beside = Placement(affinities=(Affinity(service="shop_db"),))
     assert view_of("n1", "n2", placement=beside) == [
-        "shop_web on n1 cannot reach db: it runs on n2, and names work within a host. "
+        f"shop_web on n1 cannot reach db on n2: the network shop_default {LOCAL}. "
         "`meshswarm why shop_web` says why it does not run beside db"
     ]
 
@@ -88,8 +89,8 @@ def test_the_stack_that_makes_an_external_network_is_named(
     view = with_task(view, "edge_traefik", 1, "n1", TaskState.RUNNING)
     view = with_task(view, "shop_web", 1, node, state)
     said = (
-        f"{where} uses the network proxy, which edge_traefik makes on n1. "
-        "Under web: x-meshswarm: {placement: {affinity: [edge_traefik]}}"
+        f"{where} cannot reach edge_traefik on n1: the network proxy {LOCAL}. "
+        "Or run them together; under web: x-meshswarm: {placement: {affinity: [edge_traefik]}}"
     )
     assert ([said] if where else []) == far_apart(view, "shop")
     assert [] == far_apart(view, "edge")
@@ -119,4 +120,4 @@ def test_scaling_that_takes_a_name_away_is_told(
         assert main(["service", "scale", f"shop_api={replicas}"], client.connect) == 0
     [warning] = [line for line in capsys.readouterr().err.splitlines() if "warning" in line]
     assert "shop_web on n" in warning
-    assert "cannot reach api: it runs on n" in warning
+    assert "cannot reach api on n" in warning

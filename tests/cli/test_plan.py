@@ -102,7 +102,7 @@ def test_a_plan_warns_of_services_on_different_nodes_as_a_deploy_does(project, c
     said = capsys.readouterr().err.splitlines()
     [warning] = [line for line in said if "cannot reach" in line]
     assert warning.startswith("warning: shop_app on n")
-    assert warning.endswith("Under app: x-meshswarm: {placement: {affinity: [db]}}")
+    assert warning.endswith("under app: x-meshswarm: {placement: {affinity: [db]}}")
     beside = APART.replace("app, dep", "app, x-meshswarm: {placement: {affinity: [db]}}, dep")
     assert project.run("plan", beside) == 0
     assert "cannot reach" not in capsys.readouterr().err

@@ -73,9 +73,9 @@ def test_ports_come_and_go(client: FakeClient) -> None:
         Port(target=8443, published=443, host_ip="::1"),
     )
     task = update(client, "--publish-rm", "8080:80", "--publish-add", "8081:80")
-    assert Port(target=80, published=8081) in task.ports
+    assert Port(target=80, published=8081, is_ingress=True) in task.ports
     assert Port(target=80, published=8080) not in task.ports
-    own = Port(target=7000, published=7000)
+    own = Port(target=7000, published=7000, is_ingress=True)
     assert (own,) == update(client, "--publish-add", "7000", name="proc").ports
 
 
@@ -211,7 +211,8 @@ def test_a_health_check_is_given_changed_and_taken_away(client: FakeClient) -> N
         ("--publish-add x", "`x`"),
         ("--publish-add 8080:81", "8080/tcp is published already; take the other off"),
         ("--publish-add published=80", "needs target="),
-        ("--publish-add target=80,mode=ingress", "`ingress` comes with a later release"),
+        ("--publish-add target=80,mode=ingress", "ingress needs a fixed `published` port"),
+        ("--publish-add target=80,mode=both", "must be host or ingress"),
         ("--publish-add target=80,host_ip=nowhere", "`nowhere` is not an IP address"),
         ("--publish-rm 81", "the service does not publish 81"),
         ("--publish-rm 8081:80", "the service does not publish 8081:80"),
@@ -278,7 +279,7 @@ def test_what_cannot_be_meant_is_said(
     ("arguments", "message"),
     [
         ("--mount-add target=/x", "a process sees the host's files as they are"),
-        ("--publish-add 8080:80", "a process opens its ports itself: write 80"),
+        ("--publish-add 127.0.0.1:80:80", "a process opens its ports itself: write 80"),
         ("--network-add shop_back", "the tasks of this service have no network of their own"),
         ("--config-add source=conf,target=/etc/x", "write a plain file name"),
     ],

@@ -341,8 +341,6 @@ def test_warnings_are_told_once_with_all_their_places() -> None:
         "compose.yml:5, 8: the variable U is not set; an empty string is used",
         "compose.yml:5: services.a.labels.c: "
         "3.10 is read as 3.1, as Compose does; quote it to keep it as it is",
-        "compose.yml:6, 8: services.*.ports: ports are published on the nodes that run the service "
-        "(`mode: host`); one port on every node comes with a later release",
         "compose.yml:7: services.a.volumes[0].consistency: `consistency` has no effect on Linux",
         "compose.yml:7: services.a.volumes[0].read_only: "
         "`yes` is read as true; write true or false",
@@ -388,8 +386,10 @@ def test_a_process_needs_a_command(body: str) -> None:
         process(body)
 
 
-@pytest.mark.parametrize("port", ["'80:81'", "'127.0.0.1:80:80'", "{target: 80, published: 1}"])
-def test_a_process_port_cannot_be_mapped(port: str) -> None:
+@pytest.mark.parametrize(
+    "port", ["'80:81/sctp'", "'127.0.0.1:80:80'", "{target: 80, published: 1, mode: host}"]
+)
+def test_a_host_port_of_a_process_cannot_be_mapped(port: str) -> None:
     with pytest.raises(Invalid, match="a process opens its ports itself"):
         process(f"command: c, ports: [{port}]")
 
