@@ -8,6 +8,9 @@ from typing import Any
 
 import attrs
 
+from meshswarm.model.addresses import DEFAULT_POOL
+from meshswarm.model.network import Network
+
 
 def sample(kind: Any) -> Any:
     """The least value of this type: empty, 1 or the first, and only fields without a default."""
@@ -16,6 +19,8 @@ def sample(kind: Any) -> Any:
         return sample(kind.__supertype__)
     if origin in (typing.Union, types.UnionType):
         return None if type(None) in arguments else sample(arguments[0])
+    if kind is Network:  # it checks its pool
+        return Network(name="x", pool=DEFAULT_POOL, number=1, mtu=1)
     if attrs.has(kind):
         hints = typing.get_type_hints(kind)
         needed = [each for each in attrs.fields(kind) if each.default is attrs.NOTHING]
