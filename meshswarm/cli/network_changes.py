@@ -17,7 +17,7 @@ from meshswarm.cli.overlay_status import Overlay, stop_command, users_by_network
 from meshswarm.control.networks import Users
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
-from meshswarm.model.network import MTU, NetworkUse
+from meshswarm.model.network import NetworkUse
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -59,8 +59,6 @@ def _changes_across_hosts(view: View, stack: StackSpec) -> dict[str, str]:
                 found[new.name] = f"with `{new.why_local}` it would no longer span hosts"
         elif old.internal != new.internal:
             found[new.name] = "`internal` differs"
-        elif old.driver_options.get(MTU) != new.driver_options.get(MTU):
-            found[new.name] = f"`{MTU}` differs"
     return found
 
 

@@ -12,7 +12,7 @@ from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.ports import address
 from meshswarm.compose.sharing import Owner, owner_in
 from meshswarm.compose.value_types import applied, names_of, text
-from meshswarm.model.network import NetworkMode, NetworkUse
+from meshswarm.model.network import MTU, NetworkMode, NetworkUse
 
 DEFAULT = "default"
 """The network of services that name none."""
@@ -80,14 +80,18 @@ def endpoint_address(text: str) -> str:
 
 
 def check(network: Section) -> None:
-    """Warn about settings of an external network, which have no effect, and about overlay
-    networks that cannot span hosts."""
+    """Warn about settings of an external network, which have no effect, and about settings
+    that do not go with a network across hosts."""
     if network.get("external"):
         for key in _MAKING & network.places.keys():
             network.at(key).warn(f"`{key}` has no effect on an external network")
     elif network.get("driver") == OVERLAY and (key := _use("", network, (), "").why_local):
         network.at(key).warn(
             f"with `{key}` the network stays within each host; remove it to span them"
+        )
+    elif MTU in network.get("driver_opts", {}) and not _use("", network, (), "").why_local:
+        network.at("driver_opts").warn(
+            "the MTU has no effect where the network spans hosts: it follows from their devices"
         )
 
 

@@ -68,3 +68,9 @@ def test_an_overlay_network_that_cannot_span_hosts_gets_a_warning() -> None:
     network = "networks: {default: {driver: overlay, ipam: {config: [{subnet: 10.9.0.0/24}]}}}"
     [warning] = loaded(in_service("") + network).warnings
     assert "with `ipam` the network stays within each host" in warning
+
+
+def test_a_written_mtu_gets_a_warning() -> None:
+    network = "networks: {default: {driver_opts: {com.docker.network.driver.mtu: 1300}}}"
+    [warning] = loaded(in_service("") + network).warnings
+    assert "the MTU has no effect where the network spans hosts" in warning
