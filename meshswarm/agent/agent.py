@@ -137,9 +137,7 @@ class Agent:
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
     ) -> Traffic:
         engine = settings.docker_host or os.environ.get("DOCKER_HOST", "")
-        return Traffic(
-            network, me.node_id, data_dir, engine, lambda: self._session.describe_again()
-        )
+        return Traffic(network, me, data_dir, engine, lambda: self._session.describe_again())
 
     @property
     def records(self) -> Mapping[TaskId, TaskRecord]:

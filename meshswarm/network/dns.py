@@ -105,7 +105,8 @@ def _answer_other(
         pointers = served.zones[network].pointers if network in asker.addresses else {}
         return Reply(_with_pointer(query, pointers.get(address)))
     zones = [served.zones.get(network) for network in asker.addresses]
-    if "." not in name or all(zone is not None and zone.internal for zone in zones):
+    is_open = asker.is_open or not all(zone is not None and zone.internal for zone in zones)
+    if "." not in name or not is_open:
         return Reply(_response(query, dns.rcode.NXDOMAIN))  # after SERVFAIL, musl waits 5 s
     return Relay(_addresses_among(asker.name_servers), _response(query, dns.rcode.SERVFAIL))
 

@@ -58,6 +58,8 @@ class Endpoint:
     node_ports: tuple[tuple[int, Protocol], ...] = ()
     """The fixed ports of the node that the task takes for itself, also before it runs."""
     is_process: bool = False
+    is_open: bool = False
+    """Whether the task is also in a network of its host that is not internal."""
     name_servers: tuple[str, ...] = ()
     """The task's own servers for names outside the cluster (Compose `dns`)."""
 
@@ -109,6 +111,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         host_ports=_host_ports(text for text in task.status.published if text not in shared),
         node_ports=fixed,
         is_process=spec.runtime is RuntimeKind.PROCESS,
+        is_open=any(not use.internal for use in spec.networks if use.name not in task.addresses),
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
     )
 

@@ -34,6 +34,8 @@ class Asker:
     """Whether virtual addresses work in the task. If not, it gets the addresses of tasks."""
     is_waiting: bool = False
     """Whether the task's rules are still being loaded. Answers with virtual addresses wait."""
+    is_open: bool = False
+    """Whether the task may ask for outside names although all its zones are internal."""
     name_servers: tuple[str, ...] = ()
     """The servers for other names; empty for those of the host."""
 

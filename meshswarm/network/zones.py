@@ -92,6 +92,11 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
                 stack=(service.stack or "") if service else "",
                 is_balanced=inside is None or inside.is_balanced,
                 is_waiting=inside is None and one.node_id == outlook.me.id,
-                name_servers=one.name_servers,
+                is_open=one.is_open,
+                # The host asks for the task, so the task's loopback becomes its address.
+                name_servers=tuple(
+                    one.addresses[network] if server.startswith("127.") else server
+                    for server in one.name_servers
+                ),
             )
     return found

@@ -36,3 +36,9 @@ def test_only_the_nodes_own_tasks_wait_for_their_rules():
 
 def test_a_node_without_tasks_in_a_network_has_none_of_its_names():
     assert {} == zones_of(outlook(task(1, 2)))
+
+
+def test_a_task_that_is_its_own_name_server_is_asked_at_its_address():
+    own = task(1, 1, name_servers=("127.0.0.1", "192.0.2.53"), is_open=True)
+    asker = askers_of(outlook(own))[ONE]
+    assert ((ONE, "192.0.2.53"), True) == (asker.name_servers, asker.is_open)

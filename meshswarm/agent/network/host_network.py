@@ -18,7 +18,8 @@ from meshswarm.agent.network.netserver_client import Netserver
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.network.survey import Survey
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.agent.settings import AgentIdentity
+from meshswarm.ids import TaskId
 from meshswarm.model.network import Wire
 from meshswarm.network import open_requests
 from meshswarm.network.devices import WIRE
@@ -35,19 +36,21 @@ class HostNetwork:
     """The kernel and the netserver of one node. All blocking work is done in threads."""
 
     def __init__(
-        self, settings: NetworkSettings, node_id: NodeId, data_dir: Path, engine: str
+        self, settings: NetworkSettings, me: AgentIdentity, data_dir: Path, engine: str
     ) -> None:
         key_file = data_dir / "wireguard.key"
-        self._settings = settings
-        self._survey = Survey(settings, node_id, key_file, engine)
-        self._kernel = Kernel(node_id, key_file)
+        self._settings, self._cluster_id = settings, me.cluster_id
+        self._survey = Survey(settings, me.node_id, key_file, engine)
+        self._kernel = Kernel(me.node_id, key_file)
         self._netserver = Netserver(data_dir)
         self._thread = Calls("network", 1)
         self._looks = Calls("network-look", 2)
         self._ingresses: Sequence[Ingress] = ()
         self._served = Served()
         self._taken: Mapping[PortKey, str] = {}
-        self._held: set[PortKey] = set()
+        self._held: set[PortKey] | None = None
+        """The ports that no other program has; None until the netserver has answered."""
+        self._published: Sequence[Ingress] | None = None
         self._failure = ""
         self.is_connected = False
         """Whether this node has devices and rules in the kernel."""
@@ -65,11 +68,19 @@ class HostNetwork:
         """
         outlook = await self._thread.finish(self._connect, outlook, containers, is_doubted)
         await self.keep_serving()
-        if self.is_connected:
-            # A port that another program has on this host, such as sshd, stays with that program.
-            free = [one for one in self._ingresses if (one.port, one.protocol) not in self._taken]
-            await self._thread.finish(self._kernel.publish, outlook, free)
+        if self.is_connected and self._held is not None and self._ours() != self._published:
+            await self._thread.finish(self._publish, outlook)
         return outlook
+
+    def _ours(self) -> list[Ingress]:
+        """Return the ports that the netserver or a task has. A port that another program has on
+        this host, such as sshd, stays with that program."""
+        held = self._held or ()
+        return [p for p in self._ingresses if p.forward is None or (p.port, p.protocol) in held]
+
+    def _publish(self, outlook: Outlook) -> None:
+        self._published = self._ours()
+        self._kernel.publish(outlook, self._published)
 
     def _connect(
         self, outlook: Outlook, containers: Mapping[TaskId, Container], is_doubted: bool
@@ -82,14 +93,18 @@ class HostNetwork:
         self.is_connected = is_wired and bool(outlook.routes.networks or self._ingresses)
         if is_doubted:
             self._kernel.doubt()
+        self._published = None
         if self.is_connected:
             self._kernel.connect(outlook)
+            if self._held is not None:  # the kernel need not wait for the netserver
+                self._publish(outlook)
         elif self._survey.owns_host and (self._kernel.problems or WIRE in links.present()):
             self._kernel.clear()
         served = Served(
             zones=zones_of(outlook),
             askers=askers_of(outlook),
             forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
+            cluster_id=self._cluster_id,
             shares_ports=outlook.me.wire.is_loopback,
         )
         if served != self._served:
@@ -98,20 +113,17 @@ class HostNetwork:
 
     async def keep_serving(self) -> bool:
         """Start the netserver if it has ended. Return whether it has gained or lost ports."""
-        before = self._taken
+        before = self._held
         try:
             self._taken, self._failure = await self._netserver.serve(self._served), ""
         except OSError as error:
             if not self._failure:
                 log.warning("the netserver does not work: %s", error)
             self._failure = f"its process for names and ports does not work: {error}"
-            # Nobody has checked whether new ports are free.
-            keys = ((one.port, one.protocol) for one in self._served.forwards)
-            self._taken = {key: "" for key in keys if key not in self._held}
         else:
-            keys = ((one.port, one.protocol) for one in self._served.forwards)
+            keys = ((one.port, one.protocol) for one in self._ingresses)
             self._held = {key for key in keys if key not in self._taken}
-        return before != self._taken
+        return before != self._held
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each thing that does not work on this host."""

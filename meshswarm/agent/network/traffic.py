@@ -22,6 +22,7 @@ from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.network import Wire
@@ -58,14 +59,14 @@ class Traffic:
     def __init__(
         self,
         settings: NetworkSettings,
-        node_id: NodeId,
+        me: AgentIdentity,
         data_dir: Path,
         engine: str,
         on_news: Callable[[], None],
     ) -> None:
-        self._node_id, self._on_news = node_id, on_news
+        self._node_id, self._on_news = me.node_id, on_news
         self._drain_s = settings.drain_ms / 1_000
-        self._host = HostNetwork(settings, node_id, data_dir, engine)
+        self._host = HostNetwork(settings, me, data_dir, engine)
         self._is_due, self._has_passed = asyncio.Event(), asyncio.Event()
         self.stream = RouteStream(self._is_due.set)
         self.followers: list[Callable[[Routes], Awaitable[None]]] = []
