@@ -71,6 +71,10 @@ def test_only_virtual_addresses_wait_for_rules() -> None:
 def test_no_query_leaves_internal_networks() -> None:
     inside = with_asker(addresses={"back": "10.0.17.9"}, name_servers=("192.0.2.1",))
     assert "NXDOMAIN" == outcome(query("example.org"), inside)
+    also_open = with_asker(
+        addresses={"back": "10.0.17.9"}, name_servers=("192.0.2.1",), is_open=True
+    )
+    assert "relay 192.0.2.1" == outcome(query("example.org"), also_open)
 
 
 def test_name_servers_are_addresses() -> None:
