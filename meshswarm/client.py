@@ -41,6 +41,7 @@ from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import whole_of
+from meshswarm.model.entry import STATUS, EntryStatus
 from meshswarm.model.file import FileKind
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
@@ -350,6 +351,13 @@ class Client(ManagerCalls):
         reply = await self.call(Lane.BULK, "stats", body, repeatable=True)
         measured: NodeStats = codec.structure(reply.body, NodeStats, lenient=True)
         return measured
+
+    async def entry_status(self, node_id: NodeId) -> EntryStatus:
+        """Return which routes the HTTP entry on this node has. Raises as `stats` does."""
+        reply = await self.call(Lane.BULK, STATUS, {"node": node_id}, repeatable=True)
+        plain = codec.loads(b"".join(reply.payloads))
+        status: EntryStatus = codec.structure(plain, EntryStatus, lenient=True)
+        return status
 
     # --- several commands in one request ----------------------------------------------------------
 

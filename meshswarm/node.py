@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from meshswarm import systemd
 from meshswarm.agent.agent import Agent
 from meshswarm.cluster import unlocking_clients
+from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
 from meshswarm.cluster.data_protection import wrapping_for
 from meshswarm.cluster.journal.check import LIVE
@@ -150,16 +151,18 @@ async def _serve(
         _stand_in(settings, endpoint, data_dir, start, roles)
     try:
         async with endpoint.opened(), asyncio.TaskGroup() as parts:
-            manager = None
+            manager = certificates = None
             if restored is not None:
                 manager = roles.manager = _manager(
                     settings, endpoint, restored, keys, start, unlock_key
                 )
+                certificates = CertificateKeeper(manager, endpoint)
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
             running = [
                 parts.create_task(part.run(), name=name)
                 for name, part in (
                     ("manager", manager),
+                    ("certificates", certificates),
                     ("agent", agent),
                     ("role", roles),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),

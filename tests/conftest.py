@@ -9,7 +9,7 @@ from typing import Any
 import hypothesis
 import pytest
 
-from tests.support import docker_engine, rig
+from tests.support import docker_engine, http_entry, rig
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
 hypothesis.settings.register_profile("ci", max_examples=300, deadline=None, derandomize=True)
@@ -65,3 +65,5 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         rig.require()
     if item.get_closest_marker("engines"):
         rig.require(engines=True)
+    if item.get_closest_marker("traefik"):
+        http_entry.require()

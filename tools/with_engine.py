@@ -26,10 +26,15 @@ PACKAGES = {
     "nft": "nftables",
     "conntrack": "conntrack",
     "musl-gcc": "musl-tools",
+    "pebble": "pebble",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }
 """The programs that tests with engines need, each with its Debian package."""
+
+TRAEFIK = "traefik=3.7.1"
+TRAEFIK_HOME = Path(__file__).parents[1] / ".venv" / "traefik"
+"""Debian has no Traefik. Unless one is on the PATH, micromamba puts conda-forge's here."""
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
@@ -42,10 +47,23 @@ def main(command: list[str]) -> int:
         print(__doc__, file=sys.stderr)
         return 2
     signal.signal(signal.SIGTERM, _end)
+    _install_traefik()
     with _engine():
         signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for the command; wait for its end
         code = subprocess.run(command, check=False).returncode
     return code if code >= 0 else 128 - code
+
+
+def traefik() -> str | None:
+    """Return the path of Traefik, if it is installed."""
+    return shutil.which("traefik") or shutil.which(f"{TRAEFIK_HOME}/bin/traefik")
+
+
+def _install_traefik() -> None:
+    if traefik() is None and shutil.which("micromamba"):
+        print(f"engine: installing {TRAEFIK}", file=sys.stderr)
+        create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
+        subprocess.run([*create, "--prefix", TRAEFIK_HOME, TRAEFIK], stdout=sys.stderr, check=False)
 
 
 def answers() -> bool:

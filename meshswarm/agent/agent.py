@@ -10,6 +10,7 @@ from typing import assert_never
 
 from attrs import evolve
 
+from meshswarm.agent.entry.feed import EntryFeed
 from meshswarm.agent.epoch_file import EpochFile
 from meshswarm.agent.files import FileStore
 from meshswarm.agent.files_dir import FilesRoot, home_of
@@ -132,6 +133,15 @@ class Agent:
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
         self._pipes = PipeServer(endpoint, self._runtime_of)
+        self._entry = self._entry_feed(root)
+
+    def _entry_feed(self, root: FilesRoot) -> EntryFeed:
+        feed = EntryFeed(
+            self._endpoint, lambda: self.manager, lambda: self.records, self._runtimes, root
+        )
+        if self._traffic is not None:
+            self._traffic.followers.append(feed.follow)
+        return feed
 
     def _traffic_of(
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
@@ -167,6 +177,7 @@ class Agent:
         }
         if self._traffic is not None:
             parts["agent network"] = self._traffic.run
+            parts["agent entry"] = self._entry.run
         async with asyncio.TaskGroup() as group:
             for name, work in parts.items():
                 group.create_task(keep_up(name, work, fatal=(Conflict,)), name=name)

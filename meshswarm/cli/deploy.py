@@ -23,6 +23,7 @@ from meshswarm.errors import MeshswarmError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
+    from meshswarm.cli.wait_state import Goal
     from meshswarm.client import Client
     from meshswarm.compose.load import Loaded
     from meshswarm.model.stack import StackSpec
@@ -149,10 +150,9 @@ async def put_stack(
     """
     from meshswarm.cli.carry_out import warn_of_names
     from meshswarm.cli.output import show
-    from meshswarm.cli.progress import TABLES, wait
     from meshswarm.cli.rows import effects
     from meshswarm.cli.stack_changes import replica_changes
-    from meshswarm.cli.task_warnings import warn_of_running, warn_of_volumes
+    from meshswarm.cli.task_warnings import warn_of_volumes
     from meshswarm.cli.volume_files import warn_of_kept_files
     from meshswarm.cli.wait_state import Goal
     from meshswarm.cli.waiting_tasks import try_again
@@ -160,7 +160,12 @@ async def put_stack(
     from meshswarm.store.view import Table
 
     before = await client.read(
-        Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES, Table.NETWORKS
+        Table.SERVICES,
+        Table.JOBS,
+        Table.NODES,
+        Table.HELD_VOLUMES,
+        Table.NETWORKS,
+        Table.HTTP_ENTRIES,
     )
     spec = await _checked(client, before, loaded)
     _tell_removed(removed_by(before, spec, replace=replace), loaded.left_out)
@@ -187,6 +192,23 @@ async def put_stack(
         specs={service.name: service.task for service in spec.services},
         is_step=True,
     )
+    await _await_stack(client, options, loaded, spec, goal, timeout_s)
+
+
+async def _await_stack(
+    client: "Client",
+    options: Options,
+    loaded: "Loaded",
+    spec: "StackSpec",
+    goal: "Goal",
+    timeout_s: float,
+) -> None:
+    """Wait until the stack runs and its routes are in force, and print how the deploy ended."""
+    from meshswarm.cli.carry_out import warn_of_names
+    from meshswarm.cli.entry.deploying import confirm_routes
+    from meshswarm.cli.progress import TABLES, wait
+    from meshswarm.cli.task_warnings import warn_of_running
+
     try:
         await wait(client, options, goal, timeout_s)
     except MeshswarmError:
@@ -196,6 +218,7 @@ async def put_stack(
     _tell_end(view, spec, loaded.without_replicas)
     warn_of_names(view, spec.name)
     warn_of_running(view, [service.name for service in spec.services])
+    await confirm_routes(client, view, spec)
 
 
 def _tell_removed(removed: list[str], left_out: "Collection[str]") -> None:
@@ -230,6 +253,7 @@ async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "Stack
 
     The cluster's tasks are only read if that is possible.
     """
+    from meshswarm.cli.entry.deploying import check_routes
     from meshswarm.cli.network_changes import needs_check, refuse_stuck
     from meshswarm.cli.network_specs import specs_of, upgrade_notes
     from meshswarm.cli.progress import TABLES
@@ -238,6 +262,7 @@ async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "Stack
     for note in upgrade_notes(before, specs_of(loaded.spec)):
         say(f"note: {note}")
     spec = with_kept_replicas(before, loaded)
+    check_routes(before, spec)
     if needs_check(before, spec):
         refuse_stuck(await client.read(*TABLES), spec)
     return spec

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 
 from attrs import Factory, evolve, frozen
 
+from meshswarm.cli.entry.deploying import check_routes
 from meshswarm.cli.messages import count, say
 from meshswarm.cli.network_changes import refuse_stuck
 from meshswarm.cli.network_specs import specs_of, upgrade_notes
@@ -13,7 +14,7 @@ from meshswarm.cli.volume_files import warn_of_kept_files
 from meshswarm.client import Client
 from meshswarm.compose.files import Content
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.ids import Index
 from meshswarm.model.file import FileKind
 from meshswarm.model.service import ServiceSpec
@@ -60,7 +61,8 @@ async def planned(client: Client, loaded: Loaded) -> Planned:
     stack = with_kept_replicas(view, loaded)
     try:
         refuse_stuck(view, stack)
-    except Conflict as error:
+        check_routes(view, stack)
+    except (Conflict, Invalid) as error:
         return Planned(refused=error)
     for note in upgrade_notes(view, specs_of(loaded.spec)):
         say(f"note: {note}")

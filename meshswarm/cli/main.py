@@ -57,6 +57,7 @@ COMMANDS = {
     "secret": "meshswarm.cli.secret:app",
     "network": "meshswarm.cli.network:app",
     "volume": "meshswarm.cli.volume:app",
+    "entry": "meshswarm.cli.entry.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }
 

@@ -6,6 +6,7 @@ from typing import Any
 import attrs
 from attrs import evolve, frozen
 
+from meshswarm.cli.entry.deploying import with_entry
 from meshswarm.cli.network_specs import fitted_stack
 from meshswarm.cli.rows import plain
 from meshswarm.compose.load import Loaded
@@ -67,7 +68,8 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
         is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
         return evolve(spec, replicas=present.spec.replicas) if is_alike else spec
 
-    return fitted_stack(view, evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services))))
+    stack = evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services)))
+    return fitted_stack(view, with_entry(view, stack))
 
 
 def with_kept_data(

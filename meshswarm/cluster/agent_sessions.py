@@ -99,7 +99,7 @@ class AgentSessions:
         self._askers: dict[NodeId, Peer] = {}
         """The managers that get the next report, at most `ANSWER_S` from now."""
         self._asked_at = -ASK_AGAIN_S
-        self._routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
+        self.routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
@@ -130,7 +130,7 @@ class AgentSessions:
     async def run(self) -> None:
         """Serve routes to agents, and report to the other managers, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._routes.run(), name="routes")
+            group.create_task(self.routes.run(), name="routes")
             await self._keep_reporting()
 
     async def _keep_reporting(self) -> None:

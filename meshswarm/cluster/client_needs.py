@@ -16,6 +16,7 @@ NEEDS: Mapping[str, Need] = {
     "applied": Need(VIEW),
     "backup": Need(ADMIN, "backing up the cluster"),
     "elect": Need(ADMIN, "electing a leader"),
+    "entry.status": Need(VIEW),
     "lock": Need(ADMIN, "locking the cluster"),
     "unlock": Need(ADMIN, "unlocking a manager"),
     "files": Need(VIEW),

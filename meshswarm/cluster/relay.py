@@ -15,6 +15,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model.entry import STATUS
 from meshswarm.model.task import Task
 from meshswarm.store.command_access import check_stacks, service_named
 from meshswarm.store.view import View
@@ -54,6 +55,7 @@ class Relay:
         endpoint.on_stream("pipe", self._pipe, roles=USERS)
         endpoint.on_call("pipe.input", self._input, roles=USERS)
         endpoint.on_call("stats", self._stats, roles=USERS)
+        endpoint.on_call(STATUS, self._stats, roles=USERS)
 
     async def _logs(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream a task's output."""
@@ -98,7 +100,7 @@ class Relay:
         )
 
     async def _stats(self, request: Request) -> Reply:
-        """Return the present resource usage of a node and its tasks."""
+        """Return the present resource usage of a node and its tasks, or its entry's status."""
         match request.body:
             case {"node": str() as node_id} if NodeId(node_id) in self._driver.hub.view.nodes:
                 pass

@@ -144,15 +144,17 @@ class RouteFeed:
             reader.applied = body
 
     async def _confirm(self, request: Request) -> Reply:
-        """Return whether live nodes have put the routes of a log index in force within `CONFIRM_S`.
-
-        The request is `[index, everywhere]`. Without `everywhere`, only agents served here count.
-        """
         match request.body:
             case [int() as index, bool() as everywhere]:
-                pass
+                return Reply(await self.confirm(index, everywhere=everywhere))
             case _:
                 raise Invalid("the request must name a log index")
+
+    async def confirm(self, index: int, *, everywhere: bool) -> bool:
+        """Return whether live nodes have put the routes of a log index in force within `CONFIRM_S`.
+
+        Without `everywhere`, only agents served here count.
+        """
         others = [peer for peer in self._others() if everywhere and self._is_live(peer.id)]
         with suppress(TimeoutError):
             async with asyncio.timeout(routes.CONFIRM_S), asyncio.TaskGroup() as group:
@@ -161,8 +163,8 @@ class RouteFeed:
                 needed = self._changed_at
                 while self._lag(needed):  # noqa: ASYNC110 -- nodes may also fall silent
                     await asyncio.sleep(LOOK_S)
-            return Reply(all(one.result() for one in asked))
-        return Reply(False)
+            return all(one.result() for one in asked)
+        return False
 
     def _lag(self, index: int) -> bool:
         readers = self._readers.values()

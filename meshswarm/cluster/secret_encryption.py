@@ -141,15 +141,17 @@ class SecretEncryption:
         if isinstance(row, Config) or (isinstance(row, KeptFile) and row.kind is FileKind.CONFIG):
             return row.data
         sealed = row.sealed if isinstance(row, Secret) else row.data
-        key = self._view().secrets_keys.get(row.key_id)
+        return self.unsealed(row.name, sealed, row.key_id)
+
+    def unsealed(self, name: str, sealed: bytes, key_id: str) -> bytes:
+        """Return the content that `seal` has encrypted for this name. Raises as `opened` does."""
+        key = self._view().secrets_keys.get(key_id)
         if key is None:
-            raise Corrupt(f"secret {row.name} is encrypted with a key that the cluster has lost")
+            raise Corrupt(f"secret {name} is encrypted with a key that the cluster has lost")
         try:
-            return Aead(self._keys(key).content).decrypt(sealed, row.name.encode())
+            return Aead(self._keys(key).content).decrypt(sealed, name.encode())
         except (nacl.exceptions.CryptoError, ValueError) as error:
-            raise Corrupt(
-                f"secret {row.name} cannot be decrypted: its content is damaged"
-            ) from error
+            raise Corrupt(f"secret {name} cannot be decrypted: its content is damaged") from error
 
     def copies_for(self, public_key: bytes, view: View) -> dict[str, bytes]:
         """Return the cluster's key for secrets by id, encrypted for a backup's public key (32

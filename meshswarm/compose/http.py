@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from enum import Enum
 
 from attrs import evolve
 
@@ -14,6 +15,12 @@ from meshswarm.entry.rules import MAX_RULE, host_name
 from meshswarm.entry.services import attached, labels_of
 from meshswarm.errors import Invalid
 from meshswarm.model.service import ServiceSpec
+
+
+class _Tls(Enum):
+    AUTO = "auto"
+    SELF_SIGNED = "self-signed"
+    NONE = "none"
 
 
 def _host(text: str) -> str:
@@ -50,7 +57,7 @@ ATTRIBUTES: Rows = (
         ),
         yes(
             "tls",
-            choice({word: word for word in ("auto", "self-signed", "none")}),
+            choice({one.value: one for one in _Tls}),
             "auto: HTTPS with an ordered certificate; self-signed; none (default): plain HTTP",
         ),
     ),
@@ -82,9 +89,9 @@ def _labels(name: str, http: Section) -> Iterator[tuple[str, str]]:
     rule = f"Host({', '.join(f'`{host}`' for host in http.get('host', ()))})"
     if path := http.get("path"):
         rule += f" && (Path(`{path}`) || PathPrefix(`{path}/`))"
-    router, tls = f"traefik.http.routers.{name}", http.get("tls", "none")
+    router, tls = f"traefik.http.routers.{name}", http.get("tls", _Tls.NONE)
     server = f"traefik.http.services.{name}.loadbalancer.server"
-    for each in (router,) if tls == "none" else (router, f"{router}-redirect"):
+    for each in (router,) if tls is _Tls.NONE else (router, f"{router}-redirect"):
         yield f"{each}.rule", rule
         yield f"{each}.service", name
         if path:  # the longer path wins, however many hosts a rule has
@@ -92,6 +99,8 @@ def _labels(name: str, http: Section) -> Iterator[tuple[str, str]]:
     yield f"{server}.scheme", "http"
     if port := http.get("port"):
         yield f"{server}.port", str(port)
-    if tls != "none":
+    if tls is not _Tls.NONE:
         yield f"{router}-redirect.middlewares", TO_HTTPS
-        yield (f"{router}.tls.certresolver", tls) if tls == "auto" else (f"{router}.tls", "true")
+        yield f"{router}.tls", "true"
+    if tls is _Tls.AUTO:
+        yield f"{router}.tls.certresolver", "auto"

@@ -20,6 +20,9 @@ Tree = dict[str, Any]
 MAX_LABELS = 1_000
 """How many Traefik labels a service may have."""
 
+MAX_LABEL = 16_384
+"""How many characters one of them may have."""
+
 MAX_PRIORITY = 1_000_000_000
 """The highest priority of a router. The entry's own routers are above it."""
 
@@ -144,6 +147,10 @@ def _put(tree: Tree, key: str, value: str) -> None:
     """Set the value at the label's path. Options replace a plain value, as in `tls=true`."""
     if not _PATH.fullmatch(key) or ("[" in key and ".tls.domains[" not in key):
         raise Invalid(f"traefik.{key:.100} is not an option of a router, middleware or service")
+    if len(key) + len(value) > MAX_LABEL:
+        raise Invalid(f"traefik.{key:.100} is longer than {MAX_LABEL} characters")
+    if "║" in value:
+        raise Invalid(f"traefik.{key:.100} has ║, with which Traefik separates its own lists")
     if key.endswith("auth.usersfile"):  # the entry's files include private keys
         raise Invalid(f"traefik.{key:.100} names a file of the entry: write `users` instead")
     *parents, last = key.split(".")[1:]

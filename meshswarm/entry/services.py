@@ -66,6 +66,12 @@ def owner_of(spec: ServiceSpec) -> str:
     return f"stack {spec.stack}" if spec.stack else f"service {spec.name}"
 
 
+def shared_ports(spec: ServiceSpec, entry: ServiceSpec) -> list[int]:
+    """Return the ports of the entry that another service publishes too."""
+    ours = {port.published for port in entry.task.ports if spec.name != ENTRY}
+    return sorted(ours & {one.published for one in spec.task.ports if one.protocol is Protocol.TCP})
+
+
 def trespasses(spec: ServiceSpec, others: Iterable[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for each way in which the service could get requests for the others."""
     labelled = served_labels(spec)

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network
 from attrs import frozen
 
 from meshswarm.model.addresses import mac_of, node_address, subnet_of
+from meshswarm.model.entry import CHALLENGE_PORT
 from meshswarm.model.network import Protocol
 from meshswarm.network.devices import BRIDGE, MARK, MARK_MASK, VXLAN_PORT, WIRE, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
@@ -23,7 +24,7 @@ TABLE = "ip meshswarm"
 REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"
 """Removes our table, whether it exists or not."""
 
-HOST_PORTS = (DNS_PORT,)
+HOST_PORTS = (DNS_PORT, CHALLENGE_PORT)
 """The ports of a host that only the containers in its networks may reach."""
 
 _BEFORE_ENGINE = -110

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import EndpointMode, Network
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Outlook
@@ -46,6 +47,9 @@ def _names(
     each = Name(tasks=addresses(chosen(tasks)))
     selves = addresses(tasks) if service.is_single else ()
     whole = Name(tasks=each.tasks, virtual=(virtual,) if virtual else (), selves=selves)
+    if network.name == ENTRY:  # all stacks share it, and `web` must not lead to another stack
+        yield service.name, whole
+        return
     endings = ("", f".{service.stack}") if service.stack else ("",)
     for text in (service.short_name, service.name, *service.aliases.get(network.name, ())):
         for ending in endings:

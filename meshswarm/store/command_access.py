@@ -8,10 +8,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.entry.services import served_labels, trespasses
+from meshswarm.entry.services import served_labels, shared_ports, trespasses
 from meshswarm.errors import Denied
 from meshswarm.ids import JobId, ServiceId
 from meshswarm.model.access import Access, Need, check_role
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -45,7 +46,13 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
 
 
 def _check_hosts(spec: ServiceSpec, client: str, access: Access, view: View) -> None:
-    """Raise `Denied` if new labels could get requests for a stack that is not the client's."""
+    """Raise `Denied` if the service could get requests for a stack that is not the client's."""
+    if (entry := view.service_named(ENTRY)) and (ports := shared_ports(spec, entry.spec)):
+        raise Denied(
+            f"port {ports[0]} belongs to the HTTP entry, and {client} may only change "
+            f"{', '.join(access.stacks)}",
+            hint="give the service a route instead: meshswarm help entry",
+        )
     present = view.service_named(spec.name)
     if present is not None and served_labels(present.spec) == served_labels(spec):
         return

@@ -38,7 +38,7 @@ from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
-from tools.references import manager_keys, network_keys
+from tools.references import entry_keys, manager_keys, network_keys
 from tools.references.source import fields_of, keys_of
 
 
@@ -464,6 +464,7 @@ SECTIONS = (
             "services": f"Effect on each service: {_listed(fields_of(ServiceForecast))}",
         },
     ),
+    *(Section(*one) for one in entry_keys.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `deploy --detach` and `service rm`",

@@ -9,9 +9,11 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
+from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
+from meshswarm.entry.rules import MAX_RULE
 from meshswarm.model import addresses, node
 from meshswarm.store import revisions
-from meshswarm.store.handlers import agents, configs, files, jobs, members, placements, users
+from meshswarm.store.handlers import agents, configs, entry, files, jobs, members, placements, users
 
 
 @frozen
@@ -81,6 +83,12 @@ LIMITS = {
             _number(addresses.MAX_ADDRESSED_TASKS),
             "Further tasks get no address in it, and do not reach the others",
         ),
+    ),
+    "The HTTP entry": (
+        Limit("Certificates", _number(entry.MAX_CERTIFICATES), "Further ones are not ordered"),
+        Limit("Traefik labels of a service", _number(MAX_LABELS), "The labels are refused"),
+        Limit("Characters of such a label", _number(MAX_LABEL), "The labels are refused"),
+        Limit("Characters of a rule", _number(MAX_RULE), "The labels are refused"),
     ),
     "What the cluster remembers": (
         Limit(

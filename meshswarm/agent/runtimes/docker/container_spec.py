@@ -19,6 +19,7 @@ from meshswarm.agent.runtimes.docker.clients import Traits
 from meshswarm.agent.runtimes.docker.container_options import HOOKS, PRE_START, add_options
 from meshswarm.agent.runtimes.docker.pre_start_spec import steps_of
 from meshswarm.ids import ClusterId, NodeId, ServiceId
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileForm, FileUse
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.service import HealthCheck, TaskSpec
@@ -94,7 +95,7 @@ def aliases_of(assignment: Assignment, use: NetworkUse) -> list[str]:
     if SPANS in use.endpoint:
         return []
     names = [*use.aliases, task.service_name]
-    if task.stack is not None:
+    if task.stack is not None and not use.name.startswith(ENTRY):  # all stacks share that one
         key = task.service_name.removeprefix(f"{task.stack}_")
         names = [key, *names, *([f"{task.stack}-{key}-{task.slot}"] if task.slot else [])]
     return list(dict.fromkeys(names))

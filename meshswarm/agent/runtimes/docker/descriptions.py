@@ -20,6 +20,7 @@ from meshswarm.agent.runtimes.docker.container_spec import (
 )
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import Index, ServiceId, TaskId, Term
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import ARCHITECTURES
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Fencing, Health
@@ -204,9 +205,10 @@ def _published(ports: Mapping[str, Any]) -> tuple[str, ...]:
 
 def _address_of(settings: Mapping[str, Any]) -> str:
     """Return where this host reaches the container: its address in the first network that has
-    one."""
+    one. The entry's network comes last, since it takes no traffic from outside."""
     networks: Mapping[str, Mapping[str, Any]] = settings.get("Networks") or {}
-    found = (networks[name].get("IPAddress") for name in sorted(networks))
+    names = sorted(networks, key=lambda name: (name.partition(".")[0] == ENTRY, name))
+    found = (networks[name].get("IPAddress") for name in names)
     return next((str(address) for address in found if address), "")
 
 

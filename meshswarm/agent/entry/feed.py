@@ -1,0 +1,123 @@
+"""Supply each task of the entry on this node. During an update there are two."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm import codec
+from meshswarm.agent.entry.challenges import LOOPBACK, Challenges, own_address_for
+from meshswarm.agent.entry.keys import Keys
+from meshswarm.agent.entry.publisher import Publisher
+from meshswarm.agent.entry.traefik_task import TraefikTask
+from meshswarm.agent.files import place_of
+from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.probes import address_of
+from meshswarm.agent.runtimes.interface import Runtime
+from meshswarm.agent.task_record import Held, HeldState, TaskRecord
+from meshswarm.entry.traefik import PORTS
+from meshswarm.errors import Unavailable
+from meshswarm.ids import TaskId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.entry import ENTRY, KEYS, STATUS, EntryStatus
+from meshswarm.model.file import FileForm, FileUse
+from meshswarm.model.service import RuntimeKind
+from meshswarm.network.routes import Routes
+
+log = logging.getLogger(__name__)
+
+FETCH_S = 3.0
+"""How long new routes wait for a manager to provide certificates."""
+
+
+class EntryFeed:
+    """Follows the routes. Create it before the endpoint is opened, since it registers a call."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        manager: Callable[[], Peer | None],
+        records: Callable[[], Mapping[TaskId, TaskRecord]],
+        runtimes: Mapping[RuntimeKind, Runtime],
+        root: FilesRoot,
+    ) -> None:
+        self._endpoint = endpoint
+        self._manager = manager
+        self._records = records
+        self._runtimes = runtimes
+        self._root = root
+        self._publishers: dict[TaskId, Publisher] = {}
+        self._keys = Keys(self._fetch)
+        self._challenges = Challenges()
+        self._obstacle = ""
+        endpoint.on_call(f"task.{STATUS}", self._tell_status, roles={PeerRole.MANAGER})
+
+    async def follow(self, routes: Routes) -> None:
+        """Return once each started Traefik of this node has the routes, or cannot get them now."""
+        tasks = [(held, use) for held, use in self._running() if held.task_id in routes.tasks]
+        self._publishers = {held.task_id: self._publisher(held, use) for held, use in tasks}
+        certificates = await self._keys.file(routes.certificates if tasks else {})
+        urls = await self._listen(routes, [held for held, _ in tasks])
+        async with asyncio.TaskGroup() as group:
+            for task_id, publisher in self._publishers.items():
+                entry, url = routes.tasks[task_id], urls.get(task_id, "")
+                group.create_task(publisher.publish(routes, entry, certificates, url), name="entry")
+
+    async def run(self) -> None:
+        """Wait until cancelled, then stop answering challenges. Traefik serves on."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self._challenges.keep(())
+
+    def _running(self) -> Iterator[tuple[Held, FileUse]]:
+        """Yield the running tasks of the entry, each with the config with which it started."""
+        for record in self._records().values():
+            told, held = record.assignment, record.held
+            if told is None or held is None or told.task.service_name != ENTRY:
+                continue
+            if held.state is HeldState.RUNNING and (held.address or held.published):
+                yield from ((held, use) for use in told.spec.files[:1] if use.source == ENTRY)
+
+    def _publisher(self, held: Held, use: FileUse) -> Publisher:
+        address, known = address_of(held, PORTS["http"]), self._publishers.get(held.task_id)
+        if known is not None and known.traefik.address == address:
+            return known
+        path = self._root.files(held.runtime, held.task_id) / place_of(0, use, held.runtime)
+        folder = path if use.form is FileForm.FOLDER else path.parent
+        return Publisher(TraefikTask(held.task_id, self._runtimes[held.runtime], folder, address))
+
+    async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
+        """Return the URL to which each task passes challenges, if the cluster has an account."""
+        account = routes.http_entries.get(ENTRY)
+        if account is None:
+            return {}
+        self._challenges.thumbprint = account.thumbprint
+        try:
+            addresses = {one.task_id: own_address_for(one.address or LOOPBACK) for one in tasks}
+            self._challenges.keep(addresses.values())
+            urls = {key: await self._challenges.url_at(one) for key, one in addresses.items()}
+        except OSError as error:
+            if not self._obstacle:
+                log.warning("cannot listen for the challenges of the authority: %s", error)
+            self._obstacle = f"its agent cannot listen for the challenges of the authority: {error}"
+            return {}
+        self._obstacle = ""
+        return urls
+
+    async def _fetch(self, names: Sequence[str]) -> Mapping[str, tuple[str, str]]:
+        manager = self._manager()
+        if manager is None:
+            raise Unavailable("no manager serves this node")
+        link = self._endpoint.link(manager)
+        reply = await link.call(Lane.DATA, KEYS, list(names), timeout_s=FETCH_S)
+        return codec.decode(b"".join(reply.payloads), dict[str, tuple[str, str]])
+
+    async def _tell_status(self, request: Request) -> Reply:
+        statuses = (one.status for one in self._publishers.values())
+        absent = EntryStatus(obstacle="Traefik does not run yet")
+        best = min(statuses, key=lambda one: one.obstacle, default=absent)
+        return Reply(None, (codec.encode(evolve(best, obstacle=best.obstacle or self._obstacle)),))

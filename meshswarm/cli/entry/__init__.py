@@ -1,0 +1,1 @@
+"""`meshswarm entry`, and the part of `deploy` that is about HTTP routes."""

@@ -1,0 +1,189 @@
+"""`meshswarm entry`: enable, show and disable the HTTP entry."""
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshswarm.cli.options import WAIT_S, Detach, Format, Output, Timeout, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="Serve HTTP and HTTPS on every node, with certificates.",
+)
+
+
+def _option(name: str, metavar: str, help_: str, **more: Any) -> Any:
+    return typer.Option(name, metavar=metavar, help=help_, **more)
+
+
+def _port(name: str, help_: str) -> Any:
+    return _option(name, "PORT", help_, min=1, max=65_535)
+
+
+def _many(name: str, metavar: str, help_: str) -> Any:
+    return _option(name, metavar, f"{help_} Repeat the option for more.")
+
+
+Text = str | None
+Texts = list[str] | None
+
+Authority = Annotated[
+    Text,
+    _option(
+        "--authority",
+        "URL",
+        "Where to order certificates: letsencrypt, letsencrypt-staging, none, or the URL of an "
+        "ACME directory. At first letsencrypt, or none in `meshswarm dev`.",
+    ),
+]
+Roots = Annotated[
+    Text, _option("--authority-ca", "FILE", "The root certificates of a private authority, as PEM.")
+]
+Email = Annotated[Text, _option("--email", "ADDRESS", "The contact of a new account there.")]
+DnsCommand = Annotated[
+    Text,
+    _option("--dns-command", "PATH", "A program on all managers that sets records for wildcards."),
+]
+HttpPort = Annotated[int | None, _port("--http-port", "The port for HTTP. At first 80.")]
+HttpsPort = Annotated[int | None, _port("--https-port", "The port for HTTPS. At first 443.")]
+Image = Annotated[Text, _option("--image", "IMAGE", "The image with Traefik 3.")]
+Program = Annotated[
+    Text, _option("--program", "PATH", "Run this Traefik of the nodes as a plain process instead.")
+]
+Constraints = Annotated[
+    Texts, _many("--constraint", "KEY==VALUE", "Run Traefik only on nodes that fulfil this.")
+]
+Proxies = Annotated[
+    Texts,
+    _many("--trusted-proxy", "RANGE", "Believe these addresses when they name the real client."),
+]
+Networks = Annotated[
+    Texts, _many("--network", "NAME", "Define a network that your stacks name as external.")
+]
+Labels = Annotated[
+    Texts, _many("--label", "KEY=VALUE", "A Traefik label with a middleware for all stacks.")
+]
+Arguments = Annotated[Texts, _many("--argument", "FLAG", "Start Traefik with this flag too.")]
+
+
+@app.command("enable")
+def enable(
+    ctx: typer.Context,
+    authority: Authority = None,
+    authority_ca: Roots = None,
+    email: Email = None,
+    dns_command: DnsCommand = None,
+    http_port: HttpPort = None,
+    https_port: HttpsPort = None,
+    image: Image = None,
+    program: Program = None,
+    constraints: Constraints = None,
+    trusted_proxies: Proxies = None,
+    networks: Networks = None,
+    labels: Labels = None,
+    arguments: Arguments = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Start the entry on every node, or change its settings.
+
+    Options that you leave out keep their values, and an empty text clears one. Running services
+    with Traefik labels join the entry's network, by a rolling update. By ordering certificates you
+    accept the terms of the authority.
+
+    Example: `meshswarm entry enable --email ops@example.org`
+    """
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.entry.enabling import put_entry
+    from meshswarm.cli.entry.option_values import changes_of
+
+    changes = changes_of(
+        authority=authority,
+        authority_ca=authority_ca,
+        email=email,
+        dns_command=dns_command,
+        http_port=http_port,
+        https_port=https_port,
+        image=image,
+        program=program,
+        constraints=constraints,
+        trusted_proxies=trusted_proxies,
+        networks=networks,
+        labels=labels,
+        arguments=arguments,
+    )
+    options = options_of(ctx, output)
+    ask(options, lambda client: put_entry(client, options, changes, detach, timeout))
+
+
+@app.command("ls")
+def ls(ctx: typer.Context, output: Output = None) -> None:
+    """List the addresses for DNS, the routes and the certificates.
+
+    Each row says what does not work. `-o yaml` also prints the settings, and `-o name` prints only
+    the addresses at which Traefik runs.
+
+    Example: `meshswarm entry ls`
+    """
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.entry import overview
+    from meshswarm.cli.entry.deploying import NOT_ENABLED, statuses_of
+    from meshswarm.cli.messages import say
+    from meshswarm.cli.output import show, show_document
+
+    async def work(client: "Client") -> dict[str, Any]:
+        view = await client.read(*overview.TABLES)
+        return overview.document(view, await statuses_of(client, view), overview.now_ms())
+
+    options = options_of(ctx, output)
+    document = ask(options, work)
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, document)
+    elif options.format is Format.NAME:
+        for address in document["addresses"]:
+            print(address)
+    else:
+        for number, listing in enumerate(overview.listings(document)):
+            print(end="\n" if number else "")
+            show(options, listing)
+    if not document["enabled"]:
+        say(NOT_ENABLED)
+
+
+@app.command("renew")
+def renew(
+    ctx: typer.Context,
+    name: Annotated[str, typer.Argument(help="The host name or wildcard.", metavar="HOST")],
+    output: Output = None,
+) -> None:
+    """Order a certificate now, without waiting for its next try.
+
+    Certificates are renewed automatically. Use this command after you have corrected a DNS record.
+    `meshswarm entry ls` shows the result.
+
+    Example: `meshswarm entry renew shop.example.org`
+    """
+    from meshswarm.cli.carry_out import carry_out
+    from meshswarm.entry.rules import host_name
+    from meshswarm.store.entry_commands import RenewCertificate
+
+    command = RenewCertificate(name=host_name(name))
+    carry_out(options_of(ctx, output), lambda _: command, detach=True, timeout_s=WAIT_S)
+
+
+@app.command("disable")
+def disable(
+    ctx: typer.Context, detach: Detach = False, timeout: Timeout = WAIT_S, output: Output = None
+) -> None:
+    """Stop the entry. Its settings and certificates are kept.
+
+    Example: `meshswarm entry disable`
+    """
+    from meshswarm.cli.carry_out import carry_out
+    from meshswarm.cli.entry.enabling import removal
+
+    carry_out(options_of(ctx, output), removal, detach=detach, timeout_s=timeout)

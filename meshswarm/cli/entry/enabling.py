@@ -1,0 +1,120 @@
+"""Start, change and stop the entry's service."""
+
+import io
+import tarfile
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.cli.entry.deploying import left_outside, problems_after
+from meshswarm.cli.entry.option_values import AUTHORITIES
+from meshswarm.cli.entry.overview import TABLES
+from meshswarm.cli.messages import say
+from meshswarm.cli.options import Options
+from meshswarm.cli.output import show
+from meshswarm.cli.progress import wait
+from meshswarm.cli.rows import effects
+from meshswarm.cli.wait_state import Goal
+from meshswarm.client import Client
+from meshswarm.entry.labels import site_of
+from meshswarm.entry.services import attached, labels_of, owner_of, shared_ports, trespasses
+from meshswarm.entry.traefik import START_FILE, service_of, start_file
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.store.commands import PutConfig, PutService, RemoveService
+from meshswarm.store.entry_commands import ConfigureEntry
+from meshswarm.store.view import View
+
+
+async def put_entry(
+    client: Client, options: Options, changes: Mapping[str, Any], detach: bool, timeout_s: float
+) -> None:
+    """Store the changed settings, bring the services up to date, and wait until they run."""
+    view = await client.read(*TABLES)
+    settings = evolve(_present_settings(view), **changes)
+    _check(view, settings)
+    done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
+    await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
+    commands = [PutService(spec=service_of(settings)), *_attachments(view)]
+    for command in commands:
+        done += (await client.propose(command)).effects
+    show(options, effects(done))
+    if detach:
+        return
+    specs = {command.spec.name: command.spec.task for command in commands}
+    await wait(client, options, Goal(whole=frozenset(specs), specs=specs), timeout_s)
+    for problem in await problems_after(client, {ENTRY, *view.service_ids}):
+        say(f"warning: {problem}")
+    say(
+        f"every node answers on ports {settings.http_port} and {settings.https_port}; "
+        "`meshswarm entry ls` shows the addresses for DNS"
+    )
+
+
+def removal(view: View) -> RemoveService | None:
+    """Return the command that disables the entry; None if it is disabled."""
+    service = view.service_named(ENTRY)
+    return None if service is None else RemoveService(service_id=service.id)
+
+
+def _present_settings(view: View) -> EntrySettings:
+    """Return the stored settings, or the first ones. A container cannot reach a cluster on
+    loopback, and neither can a public authority."""
+    if (row := view.http_entries.get(ENTRY)) is not None:
+        return row.settings
+    if _is_loopback(view):
+        return EntrySettings(program="traefik")
+    return EntrySettings(authority=AUTHORITIES["letsencrypt"])
+
+
+def _is_loopback(view: View) -> bool:
+    return any(node.description.wire.is_loopback for node in view.nodes.values())
+
+
+def _check(view: View, settings: EntrySettings) -> None:
+    """Raise an error if the entry could not work with these settings."""
+    if settings.http_port == settings.https_port:
+        raise Invalid(f"HTTP and HTTPS cannot both have port {settings.http_port}")
+    if not settings.program and _is_loopback(view):
+        raise Invalid(
+            "a container cannot reach the tasks of a cluster on loopback",
+            hint="install Traefik 3, then: meshswarm entry enable --program traefik",
+        )
+    if (labelled := labels_of(service_of(settings))) and (fault := site_of(labelled).fault):
+        raise Invalid(fault, where="--label")
+    for spec in (one.spec for one in view.sorted_services()):
+        if ports := shared_ports(spec, service_of(settings)):
+            raise Conflict(
+                f"{spec.name} publishes port {ports[0]} already",
+                hint="remove that port, or choose others with --http-port and --https-port",
+            )
+
+
+def _config(settings: EntrySettings) -> bytes:
+    """Return Traefik's first file. A container gets it in a folder, where the agent adds more."""
+    content = start_file()
+    if settings.program:
+        return content
+    packed, member = io.BytesIO(), tarfile.TarInfo(START_FILE)
+    member.size = len(content)
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        archive.addfile(member, io.BytesIO(content))
+    return packed.getvalue()
+
+
+def _attachments(view: View) -> Iterator[PutService]:
+    """Yield the commands that put services with labels into the entry's network.
+
+    Nobody has checked who wrote those labels. So labels that could get another stack's requests
+    need a deploy, by a client that may do so.
+    """
+    specs = {one.id: one.spec for one in view.services.values()}
+    for service in left_outside(view):
+        spec = attached(service.spec)
+        others = (one for one in specs.values() if owner_of(one) != owner_of(spec))
+        if why := next(trespasses(spec, others), ""):
+            say(f"warning: {spec.name} is not routed until you deploy it again: {why}")
+        else:
+            specs[service.id] = spec
+            yield PutService(spec=spec, version=service.version)

@@ -1,0 +1,166 @@
+"""Make the rows of `meshswarm entry ls`."""
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from attrs import asdict
+
+from meshswarm.cli.entry.deploying import left_outside, reported
+from meshswarm.cli.output import Column, Listing, Row
+from meshswarm.cli.rows import instant
+from meshswarm.entry import orders
+from meshswarm.entry.labels import Router, site_of
+from meshswarm.entry.routing import Routed, route, sources_of
+from meshswarm.ids import NodeId
+from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus
+from meshswarm.model.node import Node
+from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
+from meshswarm.store.handlers.entry import MAX_CERTIFICATES
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.TASKS,
+    Table.HTTP_ENTRIES,
+    Table.CERTIFICATES,
+)
+
+Statuses = Mapping[NodeId, EntryStatus]
+
+_MESSAGE = Column("MESSAGE", "message", is_note=True)
+
+_COLUMNS = {
+    "nodes": (
+        Column("NODE", "node", is_kept=True),
+        Column("ADDRESS", "address", is_kept=True),
+        Column("STATE", "state", is_kept=True),
+        _MESSAGE,
+    ),
+    "routes": (
+        Column("SERVICE", "service", is_kept=True),
+        Column("ROUTER", "router", is_wide=True),
+        Column("RULE", "rule", is_kept=True),
+        Column("SCHEMES", "schemes"),
+        Column("TLS", "tls"),
+        Column("TASKS", "tasks"),
+    ),
+    "certificates": (
+        Column("CERTIFICATE", "name", is_kept=True),
+        Column("STATE", "state", is_kept=True),
+        Column("EXPIRES", lambda row: _minute(row["expires_at"])),
+        Column("NEXT ORDER", lambda row: _minute(row["order_at"])),
+        _MESSAGE,
+    ),
+    "problems": (
+        Column("SERVICE", "service", is_kept=True),
+        Column("PROBLEM", "message", is_note=True),
+    ),
+}
+
+
+def now_ms() -> int:
+    """Return this host's time."""
+    return time.time_ns() // 1_000_000
+
+
+def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
+    """Return everything about the entry, for programs."""
+    entry, is_enabled = view.http_entries.get(ENTRY), ENTRY in view.service_ids
+    settings = entry.settings if entry else EntrySettings()
+    parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
+    nodes = [node_row(node, statuses) for node in view.sorted_nodes() if is_enabled]
+    wanted = orders.wanted_names(parts if is_enabled else (), settings)
+    return {
+        "enabled": is_enabled,
+        "addresses": sorted({str(row["address"]) for row in nodes if row["state"] == "serving"}),
+        "nodes": nodes,
+        "routes": [route_row(view, part, router) for part in parts for router in part.routers],
+        "certificates": [
+            certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
+            for name in sorted({*wanted, *view.certificates})
+        ],
+        "problems": list(_problems(view, parts, statuses)),
+        "settings": _plain(settings) if entry else None,
+    }
+
+
+def listings(whole: Mapping[str, Any]) -> list[Listing]:
+    """Return the tables of the document that have rows."""
+    return [Listing(columns=one, rows=whole[key]) for key, one in _COLUMNS.items() if whole[key]]
+
+
+def node_row(node: Node, statuses: Statuses) -> Row:
+    """Return how the node answers on the entry's ports."""
+    if (status := statuses.get(node.id)) is not None:
+        state, message = "waiting" if status.obstacle else "serving", status.obstacle
+    elif not carries_traffic(node):
+        state, message = "down", ""
+    elif statuses:
+        state, message = "forwarding", ""
+    else:
+        state, message = "waiting", f"no task of the entry runs: meshswarm why {ENTRY}"
+    address = node.description.wire.address
+    return {"node": node.name, "address": address, "state": state, "message": message}
+
+
+def route_row(view: View, part: Routed, router: Router) -> Row:
+    """Return one router of a service."""
+    tasks = (endpoint_of(view, task) for task in view.tasks_of(part.source.id))
+    tls = "auto" if router.certificates else "self-signed"
+    return {
+        "service": part.source.name,
+        "router": router.name,
+        "rule": router.rule.text,
+        "hosts": sorted(router.rule.hosts),
+        "schemes": list(router.schemes),
+        "tls": tls if "https" in router.schemes else None,
+        "tasks": len(chosen(filter(None, tasks))),
+    }
+
+
+def certificate_row(
+    view: View, name: str, settings: EntrySettings, at_ms: int, *, is_wanted: bool
+) -> Row:
+    """Return the certificate for a name, and why it is missing or not renewed."""
+    row = view.certificates.get(name) or Certificate(name=name)
+    obstacle = orders.obstacle_to(name, settings)
+    if not row.version and len(view.certificates) >= MAX_CERTIFICATES:
+        obstacle = f"the cluster has {MAX_CERTIFICATES} certificates, its limit: use a wildcard"
+    if row.issued is not None:
+        state = "valid" if row.issued.not_after_ms > at_ms else "expired"
+    else:
+        state = "failed" if obstacle or row.error else "ordering"
+    is_planned = is_wanted and not obstacle and state != "ordering"
+    return {
+        "name": name,
+        "state": state if is_wanted else "unused",
+        "expires_at": instant(row.issued.not_after_ms) if row.issued else None,
+        "order_at": instant(max(at_ms, orders.order_at_ms(row, settings))) if is_planned else None,
+        "failures": row.failures,
+        "message": (obstacle or row.error) if is_wanted else "",
+    }
+
+
+def _problems(view: View, parts: list[Routed], statuses: Statuses) -> Iterator[Row]:
+    for part in parts:
+        said = list(reported(view, statuses, part.source.id)) or list(part.problems)
+        task = view.services[part.source.id].spec.task
+        if not (task.networks or task.ports) and any(not b.url for b in part.balancers.values()):
+            said.append("the entry cannot reach its tasks: they have no network and no `ports`")
+        for why in (*said, *site_of(part.source.labelled).notes):
+            yield {"service": part.source.name, "message": why}
+    for service in left_outside(view) if ENTRY in view.service_ids else ():
+        why = "it has Traefik labels, but not the entry's network: meshswarm entry enable"
+        yield {"service": service.spec.name, "message": why}
+
+
+def _plain(settings: EntrySettings) -> dict[str, object]:
+    values = asdict(settings, recurse=False).items()
+    return {key: list(map(str, one)) if isinstance(one, tuple) else one for key, one in values}
+
+
+def _minute(at: object) -> str:
+    return f"{str(at)[:16].replace('T', ' ')} UTC" if at else ""

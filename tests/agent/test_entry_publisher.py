@@ -1,0 +1,192 @@
+"""Labels become a document that a real Traefik serves, and a bad one harms nobody else."""
+
+import base64
+import hashlib
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import AsyncIterator, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+from attrs import evolve
+from immutables import Map
+
+from meshswarm.agent.entry.document import certificates_file, file_name
+from meshswarm.agent.entry.publisher import Publisher
+from meshswarm.agent.entry.traefik_task import TraefikTask
+from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.entry.routing import Source
+from meshswarm.entry.traefik import AGENT_HOST, PING, START_FILE, STARTED, service_of, start_file
+from meshswarm.model.entry import EntrySettings
+from meshswarm.model.network import Wire
+from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
+from tests.support.dev import eventually
+from tests.support.http_entry import Answer, free_ports, get
+from tests.support.routed import host, source
+from tools.with_engine import traefik
+
+pytestmark = pytest.mark.traefik
+
+HERE = "127.0.0.1"
+TASK = Endpoint(task_id="t", service_id="s", node_id="n", slot=1, standing=Standing.SERVING)
+TYPO = "middlewares.m.redirectschema.scheme=https"
+
+
+class Echo(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(self.path.encode().ljust(2_000))
+
+
+class Proxy:
+    """A Traefik with the entry's arguments, and the two calls of a runtime that it needs."""
+
+    def __init__(self, folder: Path, backend: int) -> None:
+        http, https = free_ports(2)
+        self.folder, self.backend, self.address = folder, backend, (HERE, http)
+        (folder / START_FILE).write_bytes(start_file())
+        own = {"HTTP_PORT": str(http), "HTTPS_PORT": str(https), "MESHSWARM_CONFIGS_DIR": folder}
+        command = service_of(EntrySettings(program=str(traefik()))).task.command
+        with (folder / "log").open("wb") as log:
+            self.process = subprocess.Popen(command, env=os.environ | own, stdout=log, stderr=log)
+        self.restart_agent()
+
+    def restart_agent(self) -> None:
+        self.publisher = Publisher(TraefikTask("t", self, self.folder, self.address))
+
+    async def signal(self, task_id: str, name: str) -> None:
+        self.process.send_signal(signal.Signals[name])
+
+    async def logs(self, task_id: str, **_: Any) -> AsyncIterator[list[LogLine]]:
+        lines = (self.folder / "log").read_text().splitlines()
+        yield [LogLine(stream="stdout", text=line[:1_000], at_ms=None) for line in lines]
+
+    async def publish(self, *sources: Source, **task: Any) -> dict[str, str]:
+        """Give each service one task, and return the problems by the name of the service."""
+        like = evolve(TASK, **{"host_ports": {"80/tcp": self.backend}, **task})
+        routes = Routes(
+            nodes=Map(n=NodeRoute(id="n", name="n", wire=Wire(address=HERE))),
+            services=Map(
+                (s.id, ServiceRoute(id=s.id, name=s.name, stack=s.stack, http=s.labelled))
+                for s in sources
+            ),
+            tasks=Map((s.id, evolve(like, task_id=s.id, service_id=s.id)) for s in sources),
+        )
+        await self.publisher.publish(routes, TASK, certificates_file(()), "")
+        status = self.publisher.status
+        assert "" == status.obstacle
+        return {
+            s.name: "\n".join(status.problems[s.id]) for s in sources if s.id in status.problems
+        }
+
+    def get(self, name: str, path: str = "/", **headers: str) -> Answer:
+        return get(self.address, name, path, headers=headers)
+
+    def statuses(self, *names: str) -> list[int]:
+        return [self.get(name).status for name in names]
+
+
+@pytest.fixture(scope="module")
+def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxy]:
+    with ThreadingHTTPServer((HERE, 0), Echo) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        made = Proxy(tmp_path_factory.mktemp("traefik"), server.server_port)
+        try:
+            eventually(lambda: made.get(AGENT_HOST).status == STARTED)
+            assert 404 == made.get("any", PING).status, "without routes, it is not ready"
+            yield made
+        finally:
+            made.process.kill()
+            made.process.wait()
+            server.shutdown()
+
+
+async def test_bad_labels_in_the_first_document_leave_the_others_alone(proxy: Proxy) -> None:
+    bad = [source(name, host(name), TYPO) for name in ("x", "y")]
+    words = "its labels are refused by the entry: field not found, node: redirectschema"
+    assert {"x": words, "y": words} == await proxy.publish(*bad, source("a", host("a")))
+    assert [200, 404] == proxy.statuses("a", "x")
+    assert 200 == proxy.get("any", PING).status
+    assert {} == await proxy.publish(source("x", host("x")))
+    assert [404, 200] == proxy.statuses("a", "x")
+
+
+async def test_the_usual_middlewares_work(proxy: Proxy) -> None:
+    digest = base64.b64encode(hashlib.sha1(b"secret").digest()).decode()
+    web = source(
+        "shop_web",
+        "traefik.enable=true",
+        "traefik.docker.network=public",
+        "routers.r.rule=Host(`a`, `b`) && PathPrefix(`/api`)",
+        "routers.r.middlewares=all@docker",
+        "routers.old.rule=Host(`old`)",
+        "routers.old.middlewares=https-redirect",
+        "middlewares.all.chain.middlewares=auth, strip, mark, zip",
+        "middlewares.strip.stripPrefix.prefixes=/x,/api",
+        'middlewares.mark.headers.customResponseHeaders.X-Mark={{{ env "PATH" }}',
+        "middlewares.zip.compress=true",
+        "services.s.loadbalancer.sticky.cookie.name=Seat",
+    )
+    auth = source("shop_auth", f"middlewares.auth.basicauth.users=ann:{{SHA}}{digest}")
+    assert {} == await proxy.publish(web, auth)
+    assert 401 == proxy.get("a", "/api/1").status
+    ann = {"Authorization": f"Basic {base64.b64encode(b'ann:secret').decode()}"}
+    answer = proxy.get("b", "/api/1", **ann)
+    assert ("/1", '{{{ env "PATH" }}') == (answer.body, answer.headers["X-Mark"])
+    assert answer.headers["Set-Cookie"].startswith("Seat=")
+    zipped = proxy.get("b", "/api", **ann, **{"Accept-Encoding": "gzip"})
+    assert "gzip" == zipped.headers["Content-Encoding"]
+    assert "https://old/p" == proxy.get("old", "/p").headers["Location"]
+
+
+@pytest.mark.parametrize(
+    "typo",
+    [TYPO, "routers.r.rulez=x", "middlewares.m.retry.attempts=" + "error reading " * 500],
+    ids=["for Traefik", "for the agent", "in a long line"],
+)
+async def test_a_typing_error_keeps_the_former_labels_with_new_tasks(
+    proxy: Proxy, typo: str
+) -> None:
+    await proxy.publish(source("b", host("b")))
+    proxy.restart_agent()
+    changed = (source("b", host("b2"), typo), source("c", host("c")))
+    assert "which keeps the former ones" in (await proxy.publish(*changed))["b"]
+    assert [200, 404, 200] == proxy.statuses("b", "b2", "c")
+    await proxy.publish(*changed, standing=Standing.UNHEALTHY)
+    assert [503, 503] == proxy.statuses("b", "c")
+
+
+async def test_a_router_that_traefik_disables_is_reported(proxy: Proxy) -> None:
+    lines = ("routers.r.middlewares=m", "middlewares.m.ipallowlist.sourcerange=nonsense")
+    problems = await proxy.publish(source("a", host("a")), source("b", host("b"), *lines))
+    assert problems["b"].startswith("router r: cannot parse CIDRs [nonsense]")
+    assert [200, 404] == proxy.statuses("a", "b")
+
+
+async def test_tasks_without_a_way_to_them_are_reported(proxy: Proxy) -> None:
+    assert "add 80 to `ports`" in (await proxy.publish(source("a", host("a")), host_ports={}))["a"]
+
+
+async def test_empty_and_half_files_are_written_again(proxy: Proxy) -> None:
+    web = source("a", host("a"))
+    await proxy.publish(web)
+    for path in set(proxy.folder.glob("*.yml")) - {proxy.folder / START_FILE}:
+        path.write_bytes(b"")
+    proxy.process.send_signal(signal.SIGHUP)
+    eventually(lambda: [404] == proxy.statuses("a"))
+    (proxy.folder / file_name(web)).write_bytes(b'{"http": {"rou')
+    assert {} == await proxy.publish(web)
+    assert [200] == proxy.statuses("a")
+
+
+async def test_a_router_for_everything_hides_neither_ping_nor_the_version(proxy: Proxy) -> None:
+    lines = ("routers.r.rule=PathPrefix(`/`)", "routers.r.priority=1000000000")
+    assert {} == await proxy.publish(source("a", *lines))
+    assert "OK" == proxy.get("any", PING).body
+    assert STARTED == proxy.get(AGENT_HOST, "/api/rawdata").status, "the API needs the token"

@@ -1,0 +1,127 @@
+"""`meshswarm entry`, and what `deploy` does with routes. The cluster is in memory."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from meshswarm.cli.main import main
+from meshswarm.entry.services import lacks_network
+from meshswarm.model.entry import ENTRY
+from tests.support.fake_cluster import FakeClient, cluster_of
+
+ROUTE = "web: {image: x, x-meshswarm: {http: %s}}"
+LABELS = 'web: {image: x, labels: ["traefik.http.routers.r.rule=Host(`a.test`)"]}'
+OWN = f'{LABELS}, proxy: {{image: "traefik:v2.11", ports: ["80:80"]}}'
+
+
+class User:
+    def __init__(self, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.client, self.folder, self.capsys = FakeClient(cluster_of("n1")), folder, capsys
+
+    def run(self, *arguments: str, fails: bool = False) -> str:
+        code = main(list(arguments), self.client.connect)
+        self.out, said = self.capsys.readouterr()
+        assert fails == (code != 0), said
+        return " ".join(said.split())
+
+    def enable(self, *options: str, fails: bool = False) -> str:
+        return self.run(
+            "entry", "enable", "-d", "--authority=https://ca.test", *options, fails=fails
+        )
+
+    def deploy(self, services: str, *more: str, name: str = "shop", fails: bool = False) -> str:
+        file = self.folder / f"{name}.yml"
+        file.write_text(f"services: {{{services}}}")
+        return self.run("deploy", str(file), "-d", "--name", name, *more, fails=fails)
+
+    def listed(self) -> dict:
+        self.run("entry", "ls")
+        self.run("entry", "ls", "-o", "json")
+        return json.loads(self.out)
+
+    def is_attached(self, name: str = "shop_web") -> bool:
+        return not lacks_network(self.client.view.find_service(name).spec)
+
+
+@pytest.fixture
+def user(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> User:
+    return User(tmp_path, capsys)
+
+
+def test_the_short_form_gives_a_route_a_redirect_and_certificates(user: User) -> None:
+    user.enable()
+    user.deploy(ROUTE % "{host: [a.test, B.test], path: /api/, port: 3000, tls: auto}")
+    listed = user.listed()
+    rule = "(Host(`a.test`) || Host(`b.test`)) && (Path(`/api`) || PathPrefix(`/api/`))"
+    routes = {row["router"]: (row["rule"], row["schemes"]) for row in listed["routes"]}
+    assert {"web": (rule, ["https"]), "web-redirect": (rule, ["http"])} == routes
+    states = {row["name"]: row["state"] for row in listed["certificates"]}
+    assert {"a.test": "ordering", "b.test": "ordering"} == states
+
+
+@pytest.mark.parametrize(
+    ("http", "words"),
+    [
+        ("{path: /}", "needs a `host`"),
+        ("{host: []}", "names no host"),
+        ("{host: 'https://a.test'}", "is not a host name"),
+        ("{host: a, path: api}", "is not a path"),
+        ("{host: a, tls: always}", "self-signed"),
+        ("{host: '*.test', tls: auto}", "shop_web: *.test is a wildcard: set"),
+        ("{host: a.test}", "Host(`a.test`) is routed by blog_web already"),
+    ],
+)
+def test_a_route_that_cannot_work_is_refused(user: User, http: str, words: str) -> None:
+    user.enable()
+    user.deploy(LABELS, name="blog")
+    for more in ((), ("--dry-run",)):
+        assert words in user.deploy(ROUTE % http, *more, fails=True)
+    assert "shop" not in user.client.view.stacks
+
+
+def test_labels_change_nothing_until_one_command_starts_the_entry(user: User) -> None:
+    assert "`meshswarm entry enable` starts it" in user.deploy(LABELS)
+    user.deploy(LABELS, name="twin")
+    assert not user.is_attached()
+    assert "twin_web is not routed until you deploy it again" in user.enable()
+    assert (True, False) == (user.is_attached(), user.is_attached("twin_web"))
+    user.deploy(LABELS)
+    assert "unchanged" in user.out
+
+
+def test_a_stack_with_its_own_traefik_stays_as_it_is(user: User) -> None:
+    assert "entry" not in user.deploy(OWN)
+    assert "shop_proxy publishes port 80 already" in user.enable(fails=True)
+    user.enable("--http-port=81")
+    user.deploy(OWN)
+    assert not user.is_attached()
+    assert [] == user.listed()["problems"]
+
+
+def test_settings_stay_until_they_are_changed_or_cleared(user: User) -> None:
+    user.enable("--email=a@b.test", "--trusted-proxy=10.0.0.1", "--constraint=node.role==manager")
+    for _ in range(2):
+        user.run("entry", "disable", "-d")
+    assert ENTRY not in user.client.view.service_ids
+    user.enable("--email=", "--constraint=")
+    settings = user.listed()["settings"]
+    found = [settings[key] for key in ("email", "constraints", "trusted_proxies")]
+    assert ["", [], ["10.0.0.1/32"]] == found
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        "--authority=http://ca.test",
+        "--authority-ca=/dev/null",
+        "--dns-command=/bin/sh -c x",
+        "--trusted-proxy=somebody",
+        "--label=traefik.http.routers.r.tls=true",
+        "--argument=--api.insecure",
+        "--http-port=443",
+    ],
+)
+def test_a_bad_option_changes_nothing(user: User, option: str) -> None:
+    user.enable(option, fails=True)
+    assert not user.client.view.http_entries

@@ -1,0 +1,111 @@
+"""The HTTP entry in a cluster of processes, with a real Traefik and a private authority."""
+
+import json
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from attrs import frozen
+
+from tests.support.dev import Dev, dev_cluster, eventually
+from tests.support.http_entry import Address, Authority, authority, free_ports, get
+from tools.with_engine import traefik
+
+pytestmark = pytest.mark.traefik
+
+HERE = "127.0.0.1"
+
+DNS_COMMAND = """#!{python}
+import http.client, json, sys
+_, action, name, value = sys.argv
+connection = http.client.HTTPConnection(*{names})
+path = "/set-txt" if action == "present" else "/clear-txt"
+connection.request("POST", path, json.dumps(dict(host=name + ".", value=value)))
+connection.getresponse()
+print(action, name, file=open(sys.argv[0] + ".log", "a"))
+"""
+
+
+@frozen
+class World:
+    dev: Dev
+    pebble: Authority
+    http: Address
+    https: Address
+    folder: Path
+
+    def certificates(self) -> dict[str, Any]:
+        return {row["name"]: row for row in self.dev.rows("entry", "ls")["certificates"]}
+
+    def serial(self, host: str) -> str:
+        """The serial number of the host's certificate; empty if it is not trusted."""
+        return get(self.https, host, tls=self.pebble.trust).serial
+
+    def compose(self, route: dict[str, Any], labels: dict[str, str] | None = None) -> str:
+        serve = f"exec {sys.executable} -m http.server -b {HERE} -d {self.folder}/empty $$PORT"
+        web = {
+            "command": ["sh", "-c", serve],
+            "ports": [f"{free_ports(1)[0]}:80"],
+            "deploy": {"labels": labels or {}},
+            "x-meshswarm": {"runtime": "process", "port_variables": {"PORT": 80}, "http": route},
+        }
+        return json.dumps({"services": {"web": web}})
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    """Three nodes, of which two run Traefik."""
+    folder, (http, https) = tmp_path_factory.mktemp("entry"), free_ports(2)
+    (folder / "empty").mkdir()
+    with authority(folder, HERE, http) as pebble, dev_cluster(folder) as dev:
+        script = folder / "dns"
+        script.write_text(DNS_COMMAND.format(python=sys.executable, names=pebble.names))
+        script.chmod(0o755)
+        ports = (f"--http-port={http}", f"--https-port={https}")
+        where = (f"--program={traefik()}", "--constraint=node.hostname!=n3")
+        dev.run("entry", "enable", *where, *ports, *pebble.options, f"--dns-command={script}")
+        yield World(dev, pebble, (HERE, http), (HERE, https), folder)
+
+
+def test_the_owner_of_a_bad_label_gets_the_words_of_traefik(world: World) -> None:
+    labels = {"traefik.http.middlewares.m.redirectschema.scheme": "https"}
+    file = world.folder / "typo.yml"
+    file.write_text(world.compose({"host": "typo.test"}, labels))
+    done = world.dev.try_("deploy", str(file), "--name", "typo")
+    words = "its labels are refused by the entry: field not found, node: redirectschema"
+    assert done.returncode != 0
+    assert f"typo_web: {words}" in done.stderr
+    listed = world.dev.rows("entry", "ls")
+    assert [{"service": "typo_web", "message": words}] == listed["problems"]
+    assert ["serving", "serving", "forwarding"] == [row["state"] for row in listed["nodes"]]
+    assert [HERE] == listed["addresses"]
+
+
+def test_certificates_are_ordered_once_and_renewed_by_the_next_leader(world: World) -> None:
+    dev, pebble = world.dev, world.pebble
+    pebble.point("shop.test", HERE)
+    hosts = ["shop.test", "elsewhere.test", "*.wild.test", "www.wild.test"]
+    dev.deploy(world.compose({"host": hosts, "tls": "auto"}), "--detach")
+    eventually(lambda: get(world.https, "shop.test", tls=pebble.trust).status == 200)
+    eventually(lambda: get(world.https, "any.wild.test", tls=pebble.trust).status == 200)
+    moved = get(world.http, "shop.test", "/a")
+    assert f"https://shop.test:{world.https[1]}/a" == moved.headers["Location"]
+    records = (world.folder / "dns.log").read_text().splitlines()
+    assert ["present _acme-challenge.wild.test", "cleanup _acme-challenge.wild.test"] == records
+    rows = world.certificates()
+    states = {"*.wild.test": "valid", "elsewhere.test": "failed", "shop.test": "valid"}
+    assert states == {name: row["state"] for name, row in rows.items()}
+    assert rows["elsewhere.test"]["message"].endswith("Does the name lead to this cluster?")
+    assert 2 == pebble.issued
+
+    eventually(lambda: all(world.serial("shop.test") for _ in range(10)))
+    first = world.serial("shop.test")
+    dev.run("cluster", "elect")
+    dev.run("entry", "renew", "shop.test")
+    eventually(lambda: {world.serial("shop.test") for _ in range(10)}.isdisjoint({first, ""}))
+    assert 3 == pebble.issued
+    assert "There are now 2 accounts" not in pebble.log.read_text()
+    on_disk = (path for path in dev.directory.rglob("*") if path.is_file())
+    assert [] == [path for path in on_disk if b"PRIVATE KEY" in path.read_bytes()]

@@ -1,0 +1,109 @@
+"""The HTTP entry on three hosts: Traefik in containers, and a private authority."""
+
+import json
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from meshswarm.model.entry import ENTRY
+from tests.support.dev import Dev, eventually
+from tests.support.docker_engine import IMAGE
+from tests.support.http_entry import ask, authority, connected, get, load
+from tools.rig.fleet import CLIENTS, Fleet, fleet
+from tools.with_engine import traefik
+
+pytestmark = [pytest.mark.engines, pytest.mark.traefik]
+
+NAMES = ("a", "b", "c")
+HOST = "shop.test"
+TRAEFIK = "meshswarm-test-traefik:1"
+
+ACCEPTED = ("-i lo", "-p tcp --dport 4747", "-p udp --dport 4747", "-m state --state ESTABLISHED")
+
+SERVE = r"""
+mkdir -p /tmp/w/cgi-bin; cd /tmp/w; echo $$VERSION > index.html
+printf '#!/bin/sh\nsleep 1.5; echo; cat /tmp/w/index.html' > cgi-bin/slow
+printf '#!/bin/sh\necho; echo $$HTTP_X_REAL_IP' > cgi-bin/client
+chmod +x cgi-bin/*; exec httpd -f -p 80
+"""
+
+
+def shop(version: str) -> str:
+    """Two replicas that end at once when they are stopped, with all their open requests."""
+    web = {
+        "image": IMAGE,
+        "command": ["sh", "-c", SERVE],
+        "environment": {"VERSION": version},
+        "stop_signal": "SIGKILL",
+        "deploy": {"replicas": 2, "update_config": {"order": "start-first", "monitor": "0s"}},
+        "x-meshswarm": {
+            "http": {"host": HOST, "tls": "auto"},
+            "probes": {
+                "startup": {"tcp": {"port": 80}, "interval": "200ms", "failure_threshold": 500}
+            },
+        },
+    }
+    return json.dumps({"services": {"web": web}})
+
+
+@pytest.fixture
+def hosts() -> Iterator[Fleet]:
+    """Hosts that accept only the cluster's own port. The first two have Traefik's image."""
+    with (
+        tempfile.TemporaryDirectory(prefix="meshswarm-test-", dir="/dev/shm") as memory,
+        fleet(*NAMES, environment={"MESHSWARM_AGENT_FILES_DIR": memory, "no_proxy": "*"}) as made,
+    ):
+        archive = made.folder / "traefik.tar"
+        with tarfile.open(archive, "w", dereference=True) as packed:
+            packed.add(str(traefik()), "bin/traefik")
+            for loader in Path("/").glob("lib*/ld-linux*"):  # conda-forge's build starts with it
+                packed.add(loader)
+        commands = (["docker", "-H", made.engines[one].url, "import"] for one in NAMES[:2])
+        imports = [subprocess.Popen([*one, archive, TRAEFIK]) for one in commands]
+        assert [0, 0] == [one.wait() for one in imports]
+        for name in NAMES:
+            for match in ACCEPTED:
+                made.rig.run(name, *f"iptables -w -A INPUT {match} -j ACCEPT".split())
+            made.rig.run(name, "iptables", "-w", "-P", "INPUT", "DROP")
+        yield made
+
+
+def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(hosts: Fleet) -> None:
+    dev, me = Dev(hosts.folder), hosts.rig.address(CLIENTS)
+    a, b, c = addresses = [hosts.rig.address(name) for name in NAMES]
+    eventually(lambda: dev.try_("node", "ls", "-o", "json").stdout.count('"ready"') == 3)
+    with authority(hosts.folder, me, 80) as pebble:
+        pebble.point(HOST, c)
+        where = (f"--image={TRAEFIK}", "--constraint=node.hostname!=c")
+        dev.run("cluster", "elect", "a")
+        dev.run("entry", "enable", *where, *pebble.options, "--detach")
+        dev.deploy(shop("1"))
+        secure = [partial(get, (one, 443), HOST, tls=pebble.trust) for one in addresses]
+        eventually(lambda: ["1"] * 3 == [request().body for request in secure])
+        assert [a, b] == dev.run("entry", "ls", "-o", "name").split()
+        assert [301] * 3 == [get((one, 80), HOST).status for one in addresses]
+        assert [me] * 3 == [request("/cgi-bin/client").body for request in secure]
+
+        slow = [partial(request, "/cgi-bin/slow") for request in secure]
+        with (
+            closing(connected((b, 443), HOST, pebble.trust)) as held,
+            load(*secure, *slow, partial(ask, held)) as answers,
+        ):
+            dev.deploy(shop("2"))
+            eventually(lambda: len(hosts.running("t_web")) == 2)
+        assert {(200, "1"), (200, "2")} == {(one.status, one.body) for one in answers}
+        (serial,) = {one.serial for one in answers}
+        assert 1 == pebble.issued
+
+    # The authority is gone too. So a new Traefik can have the certificate only from the cluster.
+    hosts.crash("a")
+    (old,) = hosts.running(ENTRY)
+    hosts.engines["b"].docker("kill", old.id)
+    left = [partial(request, timeout_s=2.0) for request in secure[1:]]
+    eventually(lambda: all((one := ask_()).body == "2" and one.serial == serial for ask_ in left))

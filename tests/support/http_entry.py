@@ -1,0 +1,187 @@
+"""What tests of the HTTP entry share: a private authority, requests, and steady load."""
+
+import http.client
+import json
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import pytest
+from attrs import Factory, define, frozen
+
+from tests.support.dev import eventually
+from tests.support.patience import PATIENCE_S
+from tools.with_engine import traefik
+
+Address = tuple[str, int]
+
+
+def require() -> None:
+    """Return if Traefik and pebble are installed; else skip the test, or fail it in CI."""
+    if traefik() and shutil.which("pebble"):
+        return
+    problem = "Traefik 3 or pebble is not on the PATH; tools/with_engine.py installs them"
+    if os.environ.get("CI"):
+        pytest.fail(problem, pytrace=False)
+    pytest.skip(problem)
+
+
+def free_ports(count: int) -> list[int]:
+    """Return free ports below those that the kernel gives out, so that they stay free."""
+    found: list[int] = []
+    while len(found) < count:
+        port = 10_000 + int.from_bytes(os.urandom(4)) % 20_000
+        if port not in found and not listens(("127.0.0.1", port)):
+            found.append(port)
+    return found
+
+
+def listens(address: Address) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(address) == 0
+
+
+@frozen
+class Answer:
+    status: int
+    """0 if there is no response; `body` then says why."""
+    body: str
+    headers: dict[str, str] = Factory(dict)
+    serial: str = ""
+    """The serial number of the server's certificate."""
+
+
+def connected(
+    address: Address, host: str, tls: ssl.SSLContext | None, timeout_s: float = PATIENCE_S
+) -> http.client.HTTPConnection:
+    """Return a connection to the address, which never looks the host name up."""
+    connection = http.client.HTTPConnection(host)
+    connection.auto_open = 0
+    plain = socket.create_connection(address, timeout_s)
+    connection.sock = tls.wrap_socket(plain, server_hostname=host) if tls else plain
+    return connection
+
+
+def get(
+    address: Address,
+    host: str,
+    path: str = "/",
+    tls: ssl.SSLContext | None = None,
+    headers: dict[str, str] | None = None,
+    timeout_s: float = PATIENCE_S,
+) -> Answer:
+    try:
+        with closing(connected(address, host, tls, timeout_s)) as connection:
+            return ask(connection, path, headers)
+    except OSError as error:
+        return Answer(0, repr(error))
+
+
+def ask(
+    connection: http.client.HTTPConnection, path: str = "/", headers: dict[str, str] | None = None
+) -> Answer:
+    try:
+        is_secure = isinstance(connection.sock, ssl.SSLSocket)
+        serial = connection.sock.getpeercert()["serialNumber"] if is_secure else ""
+        connection.request("GET", path, headers=headers or {})
+        with connection.getresponse() as response:
+            body = response.read().decode(errors="replace").strip()
+            return Answer(response.status, body, dict(response.headers), serial)
+    except (OSError, http.client.HTTPException) as error:
+        return Answer(0, repr(error))
+
+
+@contextmanager
+def load(*requests: Callable[[], Answer]) -> Iterator[list[Answer]]:
+    """Repeat each request in a thread of its own while the block runs, and collect the answers."""
+    answers: list[Answer] = []
+    stop = threading.Event()
+
+    def repeat(request: Callable[[], Answer]) -> None:
+        while not stop.wait(0.04):
+            answers.append(request())
+
+    threads = [threading.Thread(target=repeat, args=(one,)) for one in requests]
+    for thread in threads:
+        thread.start()
+    try:
+        yield answers
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
+
+
+def self_signed(folder: Path, address: str) -> tuple[Path, Path]:
+    """Return a certificate and its key for a server at this address."""
+    certificate, key = folder / "server.pem", folder / "server.key"
+    command = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=t"
+    )
+    files = ["-keyout", key, "-out", certificate, "-addext", f"subjectAltName=IP:{address}"]
+    subprocess.run([*command.split(), *files], check=True, capture_output=True)
+    return certificate, key
+
+
+@define
+class Authority:
+    """pebble, with a name server of its own."""
+
+    url: str
+    roots: Path
+    trust: ssl.SSLContext
+    """Accepts the certificates that it issues."""
+    log: Path
+    names: Address
+    """Where records of the name server are set."""
+
+    @property
+    def options(self) -> tuple[str, ...]:
+        return f"--authority={self.url}", f"--authority-ca={self.roots}"
+
+    @property
+    def issued(self) -> int:
+        return self.log.read_text().count("Issued certificate serial")
+
+    def point(self, host: str, address: str) -> None:
+        """Let the name lead to this address."""
+        with closing(http.client.HTTPConnection(*self.names)) as connection:
+            connection.request("POST", "/add-a", json.dumps({"host": host, "addresses": [address]}))
+            assert connection.getresponse().status == 200
+
+
+@contextmanager
+def authority(folder: Path, address: str, http_port: int) -> Iterator[Authority]:
+    """Run an authority at this address. It knows only the names that `point` has set."""
+    acme, management, dns, names = free_ports(4)
+    certificate, key = self_signed(folder, address)
+    settings = {
+        "listenAddress": f"{address}:{acme}",
+        "managementListenAddress": f"{address}:{management}",
+        "certificate": str(certificate),
+        "privateKey": str(key),
+        "httpPort": http_port,
+    }
+    (folder / "pebble.json").write_text(json.dumps({"pebble": settings}))
+    off = [f"-{one}=" for one in ("http01", "https01", "tlsalpn01", "defaultIPv4", "defaultIPv6")]
+    commands = (
+        ["pebble-challtestsrv", f"-dns01={address}:{dns}", f"-management={address}:{names}", *off],
+        ["pebble", f"-config={folder}/pebble.json", f"-dnsserver={address}:{dns}"],
+    )
+    environment = {"PATH": os.environ["PATH"], "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
+    log = folder / "pebble.log"
+    with log.open("ab") as output, ExitStack() as stack:
+        for command in commands:
+            process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+            stack.callback(stack.enter_context(process).kill)
+        eventually(lambda: all(listens((address, port)) for port in (acme, management, dns, names)))
+        own = ssl.create_default_context(cafile=certificate)
+        root = get((address, management), address, "/roots/0", own).body
+        trust = ssl.create_default_context(cadata=root)
+        yield Authority(f"https://{address}:{acme}/dir", certificate, trust, log, (address, names))

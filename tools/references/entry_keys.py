@@ -1,0 +1,56 @@
+"""The meanings of the keys in `entry ls -o json`."""
+
+from meshswarm.cli.entry import overview
+from tools.references.source import keys_of
+
+SECTIONS = (
+    (
+        "HTTP entry",
+        "`entry ls`",
+        keys_of(overview.document),
+        {
+            "enabled": "Whether the cluster runs the entry",
+            "addresses": "Addresses of the nodes on which Traefik serves",
+            "nodes": "How each node answers",
+            "routes": "The routers of all services",
+            "certificates": "Certificates that exist or are wanted",
+            "problems": "Labels that do not work: `service`, `message`",
+            "settings": "The options of `entry enable`; `null` before its first use",
+        },
+    ),
+    (
+        "Node of the entry",
+        "`nodes` of `entry ls`",
+        keys_of(overview.node_row),
+        {
+            "address": "The node's address in the cluster",
+            "state": "`serving`, `forwarding` to other nodes, `waiting` or `down`",
+        },
+    ),
+    (
+        "Route",
+        "`routes` of `entry ls`",
+        keys_of(overview.route_row),
+        {
+            "router": "Name of the router in the labels",
+            "rule": "Its rule, as Traefik gets it",
+            "hosts": "Host names and wildcards in the rule",
+            "schemes": "`http`, `https` or both",
+            "tls": "`auto`, `self-signed`, or `null` without HTTPS",
+            "tasks": "Number of the service's tasks that get traffic",
+        },
+    ),
+    (
+        "Certificate",
+        "`certificates` of `entry ls`",
+        keys_of(overview.certificate_row),
+        {
+            "name": "Host name or wildcard",
+            "state": "`ordering`, `valid`, `failed`, `expired` or `unused`",
+            "expires_at": "When it expires; `null` if there is none yet",
+            "order_at": "When the next order is planned, if one is",
+            "failures": "Orders that have failed in a row",
+            "message": "Why the last order failed, or why none is possible",
+        },
+    ),
+)
