@@ -8,6 +8,7 @@ from typing import Any
 
 import hypothesis
 import pytest
+from xdist.scheduler import LoadScopeScheduling
 
 from tests.support import docker_engine, http_entry, rig
 
@@ -25,6 +26,21 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
     asyncio.run(pyfuncitem.obj(**arguments), debug=True)
     return True
+
+
+class ByHosts(LoadScopeScheduling):
+    """Runs files with hosts of their own beside all other tests, which share this machine's engine
+    and run one after the other. `test_engine.py` compares this machine's network."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        file = nodeid.partition("::")[0]
+        has_hosts = file.startswith("tests/rig/") and file != "tests/rig/test_engine.py"
+        return file if has_hosts else "this machine"
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByHosts | None:
+    return ByHosts(config, log) if config.getvalue("dist") == "loadscope" else None
 
 
 CRASHED = pytest.StashKey[bool]()

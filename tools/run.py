@@ -140,7 +140,8 @@ def test_all() -> int:
     # One process more than cores: the slow tests mostly wait.
     spread = ("-n", str(CORES + 1), *SPREAD)
     most = run_part(("-m", "pytest"), *spread, "-m", f"not ({ALONE})")
-    alone = run_part(("tools/with_engine.py", PYTHON, "-m", "pytest"), "-m", ALONE)
+    by_hosts = ("-n", "2", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
+    alone = run_part(("tools/with_engine.py", PYTHON, "-m", "pytest"), *by_hosts, "-m", ALONE)
     seen = seeds()
     return worst(checked, most(), alone(), seen, name_failed_tests())
 
