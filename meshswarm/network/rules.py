@@ -104,8 +104,17 @@ def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     yield _set("plain", "ipv4_addr", plain)
     yield _set("lost", "ipv4_addr", {at[peer.id] for peer in peers if peer.is_down} - used)
     yield _set("processes", "inet_proto . inet_service", processes)
+    yield _set("unserved", "inet_service", (str(p.port) for p in ingresses if _is_unserved(p)))
     marks = (f"{mac_of(at[peer.id])} : {MARK + peer.number:#x}" for peer in peers)
     yield _set("senders", "ether_addr : mark", marks)
+
+
+def _is_unserved(ingress: Ingress) -> bool:
+    """Return whether the netserver would accept connections only to reset them. A load balancer's
+    TCP check would then pass."""
+    forward = ingress.forward
+    is_idle = forward is not None and not (forward.near or forward.far)
+    return is_idle and ingress.protocol is Protocol.TCP
 
 
 def _ports(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources) -> Iterator[str]:
@@ -204,6 +213,7 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         f'{vxlan} iifname "{BRIDGE}*" drop',
         f'{vxlan} iifname != "{tunnel_of(outlook.me.id)}" ip saddr != @plain drop',
         "ct state established,related accept",
+        "tcp dport @unserved reject with tcp reset",
         f'iifname != "lo" iifname != "{BRIDGE}*" {_TRANSPORT} th dport {_listed(HOST_PORTS)} drop',
         *_refuse(f"{new} ip protocol != icmp {_PORT} != @processes"),
     )

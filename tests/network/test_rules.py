@@ -12,7 +12,7 @@ from meshswarm.network import devices, rules
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import overlap, sources_of
 from meshswarm.network.ingress import ingresses_of
-from tests.support.outlooks import NET, outlooks
+from tests.support.outlooks import NET, node, outlook, outlooks, task
 
 ROUTES = [
     {"dst": "default", "dev": "eth0"},
@@ -81,3 +81,13 @@ def test_only_foreign_routes_overlap_the_pool():
 def test_a_route_without_a_source_has_that_of_its_device():
     expected = [("192.0.2.0/24", "192.0.2.1"), ("10.208.16.0/20", "10.208.16.4")]
     assert [*expected, ("0.0.0.0/0", "192.0.2.1")] == sources_of(ROUTES)
+
+
+def test_the_kernel_refuses_a_port_only_while_no_task_can_answer():
+    def is_refused(*tasks):
+        seen = outlook(*tasks, nodes=[node(1), node(2, is_wired=False)])
+        return "elements = { 8080 }" in rules.host_rules(seen, ingresses_of(seen))
+
+    assert is_refused(task(1, 1, Standing.UNHEALTHY))
+    assert not is_refused(task(1, 1))
+    assert not is_refused(task(1, 2, host_ports={"80/tcp": 40_000}))
