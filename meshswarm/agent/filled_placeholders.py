@@ -20,16 +20,9 @@ def filled(assignment: Assignment, node_id: NodeId, node_name: str) -> Assignmen
     :raises RuntimeFailure: if a placeholder is unknown.
     """
     task, spec, machine = assignment.task, assignment.spec, platform.machine()
-    values = {
-        ".Service.ID": task.service_id,
-        ".Service.Name": task.service_name,
-        ".Node.ID": node_id,
-        ".Node.Hostname": node_name,
+    values = task.placeholder_values(node_id, node_name) | {
         ".Node.Platform.OS": "linux",
         ".Node.Platform.Architecture": ARCHITECTURES.get(machine, machine),
-        ".Task.ID": task.id,
-        ".Task.Name": task.name,
-        ".Task.Slot": str(task.slot or node_id),
     }
     try:
         environment = {

@@ -204,6 +204,18 @@ class Task:
         slot = self.slot or self.node_id or 0
         return f"{self.service_name}.{slot}.{self.id}"
 
+    def placeholder_values(self, node_id: NodeId, node_name: str) -> dict[str, str]:
+        """Return the values of Swarm's placeholders on this node, except those of its platform."""
+        return {
+            ".Service.ID": self.service_id,
+            ".Service.Name": self.service_name,
+            ".Node.ID": node_id,
+            ".Node.Hostname": node_name,
+            ".Task.ID": self.id,
+            ".Task.Name": self.name,
+            ".Task.Slot": str(self.slot or node_id),
+        }
+
     @property
     def is_live(self) -> bool:
         """Return whether the task is meant to run and has not ended."""

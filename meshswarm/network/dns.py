@@ -4,7 +4,7 @@ The source address says which task asks, and so which networks it may see. All r
 0, so a change shows with the next query.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
@@ -106,16 +106,18 @@ def _answer_other(
         return Reply(_with_pointer(query, pointers.get(address)))
     zones = [served.zones.get(network) for network in asker.addresses]
     is_open = asker.is_open or not all(zone is not None and zone.internal for zone in zones)
-    if "." not in name or not is_open:
-        return Reply(_response(query, dns.rcode.NXDOMAIN))  # after SERVFAIL, musl waits 5 s
-    return Relay(_addresses_among(asker.name_servers), _response(query, dns.rcode.SERVFAIL))
+    servers = _addresses_among(asker.name_servers)
+    if is_open and "." in name:
+        return Relay(servers, _response(query, dns.rcode.SERVFAIL))
+    unknown = _response(query, dns.rcode.NXDOMAIN)  # after SERVFAIL, musl waits 5 s
+    return Relay(servers, unknown) if is_open and servers else Reply(unknown)
 
 
 def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], bool] | None:
     """Return the addresses of a name, and whether they are virtual; None for an unknown name."""
-    for wanted in (f"{name}.{asker.stack.lower()}", name) if asker.stack else (name,):
+    for wanted, networks in _meanings(asker, name):
         is_known = False
-        for network, own in asker.addresses.items():
+        for network, own in networks.items():
             zone = served.zones.get(network)
             if zone is None or (found := zone.names.get(wanted)) is None:
                 continue
@@ -129,6 +131,21 @@ def _look_up(served: Served, asker: Asker, name: str) -> tuple[tuple[str, ...], 
         if is_known:
             return (), False
     return None
+
+
+def _meanings(asker: Asker, name: str) -> Iterator[tuple[str, Mapping[str, str]]]:
+    """Yield the names to look for, each with the asker's addresses in the networks to look in.
+
+    The asker's own stack comes first. As with Docker, `NAME.NETWORK` selects a network.
+    """
+    places = [(name, asker.addresses)]
+    for network, own in asker.addresses.items():
+        if name.endswith(ending := f".{network.lower()}"):
+            places.append((name.removesuffix(ending), {network: own}))
+    for wanted, networks in places:
+        if asker.stack:
+            yield f"{wanted}.{asker.stack.lower()}", networks
+        yield wanted, networks
 
 
 def _network_of(served: Served, address: str) -> str | None:

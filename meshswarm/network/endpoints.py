@@ -8,9 +8,13 @@ from attrs import Factory, frozen
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.placeholders import partly_filled
 from meshswarm.store.view import View
+
+_SHORT_ID = 12
+"""How many characters of a container's id the engine uses as its host name."""
 
 
 class Standing(Enum):
@@ -62,6 +66,8 @@ class Endpoint:
     """Whether the task is also in a network of its host that is not internal."""
     name_servers: tuple[str, ...] = ()
     """The task's own servers for names outside the cluster (Compose `dns`)."""
+    names: tuple[str, ...] = ()
+    """The names by which the container knows itself. Programs announce these to their peers."""
 
 
 def standing_of(task: Task, node: Node | None) -> Standing:
@@ -94,7 +100,8 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
     spec = view.spec_of(task).task
     if not (task.addresses or spec.ports):
         return None
-    standing = standing_of(task, view.nodes.get(task.node_id))
+    node = view.nodes.get(task.node_id)
+    standing = standing_of(task, node)
     if standing is Standing.ENDED:
         return None
     servers = spec.options.get("dns")
@@ -113,7 +120,17 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         is_process=spec.runtime is RuntimeKind.PROCESS,
         is_open=any(not use.internal for use in spec.networks if use.name not in task.addresses),
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
+        names=_own_names(task, spec, node) if task.addresses else (),
     )
+
+
+def _own_names(task: Task, spec: TaskSpec, node: Node | None) -> tuple[str, ...]:
+    """Return the container's name, its short id, and its host name if that has placeholders."""
+    names = [task.name, task.status.runtime_id[:_SHORT_ID]]
+    hostname = str(spec.options.get("hostname", ""))
+    if node is not None and "{{" in hostname:
+        names.append(partly_filled(hostname, task.placeholder_values(node.id, node.name)))
+    return tuple(filter(None, names))
 
 
 def _host_ports(published: Iterable[str]) -> dict[str, int]:

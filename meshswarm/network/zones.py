@@ -21,18 +21,33 @@ def _zone_of(outlook: Outlook, network: Network) -> Zone:
     """Return the names of a network. A name of several services has the addresses of all."""
     names: dict[str, Name] = {}
     pointers: dict[str, str] = {}
+    members: list[Endpoint] = []
     for service_id, virtual in sorted(network.services.items()):
         service = outlook.routes.services.get(service_id)
         if service is None:
             continue
         tasks = outlook.in_network(service_id, network)
         tasks = [one for one in tasks if one.standing is not Standing.LOST]
+        members += tasks
         own = {text.lower().rstrip("."): name for text, name in _names(service, network, tasks)}
         for text, name in own.items():
             names[text] = _merged(names[text], name) if text in names else name
         pointers |= {one.addresses[network.name]: _task_name(service, one) for one in tasks}
         pointers |= {virtual: service.name} if virtual else {}
+    names = _container_names(network, members) | names
     return Zone(subnet=network.subnet, internal=network.internal, names=names, pointers=pointers)
+
+
+def _container_names(network: Network, tasks: Sequence[Endpoint]) -> dict[str, Name]:
+    """Return the names by which these containers know themselves."""
+    named: dict[str, list[Endpoint]] = {}
+    for one in tasks:
+        for text in {text.lower() for text in one.names}:
+            named.setdefault(text, []).append(one)
+    return {
+        text: Name(tasks=tuple(one.addresses[network.name] for one in chosen(some) or some))
+        for text, some in named.items()
+    }
 
 
 def _names(

@@ -124,3 +124,19 @@ def test_an_answer_has_all_shuffled_addresses_that_fit(
     assert len(records) == count or len(reply.data) + 16 > limit
     assert bool(response.flags & dns.flags.TC) == (len(records) < count and not is_tcp)
     assert (response.edns == 0) == (payload is not None)
+
+
+def test_a_name_may_end_with_one_of_the_askers_networks() -> None:
+    zones = {
+        name: Zone(subnet=f"10.0.{at}.0/24", names={"db": Name(tasks=(f"10.0.{at}.1",))})
+        for at, name in enumerate(("front", "Back.end", "other"), 1)
+    }
+    served = evolve(with_asker(addresses={"front": ASKER, "Back.end": "10.0.2.9"}), zones=zones)
+    found = [outcome(query(f"db.{network}"), served) for network in zones]
+    assert ["10.0.1.1", "10.0.2.1", "relay"] == found
+
+
+def test_a_name_without_a_dot_goes_to_the_tasks_own_name_servers() -> None:
+    decision = decide(query("nas"), with_asker(name_servers=("192.0.2.1",)))
+    assert isinstance(decision, Relay)
+    assert (("192.0.2.1",), "NXDOMAIN") == (decision.name_servers, said(decision.failure))

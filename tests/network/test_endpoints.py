@@ -82,3 +82,12 @@ def test_the_sentences_say_who_gets_traffic_and_why_others_do_not() -> None:
     ]
     nobody = "no task gets traffic, so new connections fail"
     assert nobody in traffic_sentences(view([N1], [WEB], tasks[:1]), WEB)
+
+
+def test_an_endpoint_has_the_names_by_which_its_container_knows_itself() -> None:
+    rabbit = service("rabbit", options={"hostname": "mq-{{.Task.Slot}}.{{.Node.Hostname}}"})
+    row = evolve(task(rabbit, 2, N1), addresses={"net": "10.208.22.1"})
+    row = evolve(row, status=evolve(row.status, runtime_id="0123456789abcdef"))
+    endpoint = endpoint_of(view([N1], [rabbit], [row]), row)
+    assert endpoint is not None
+    assert {row.name, "0123456789ab", "mq-2.n1"} == set(endpoint.names)

@@ -42,3 +42,9 @@ def test_a_task_that_is_its_own_name_server_is_asked_at_its_address():
     own = task(1, 1, name_servers=("127.0.0.1", "192.0.2.53"), is_open=True)
     asker = askers_of(outlook(own))[ONE]
     assert ((ONE, "192.0.2.53"), True) == (asker.name_servers, asker.is_open)
+
+
+def test_a_containers_own_names_lead_to_it_but_hide_no_service():
+    found = names(task(1, 1, names=("web",)), task(2, 2, Standing.UNHEALTHY, names=("Rabbit-2",)))
+    assert Name(tasks=(TWO,)) == found["rabbit-2"]
+    assert Name(tasks=(ONE,), virtual=("10.208.20.1",)) == found["web"]
