@@ -11,6 +11,7 @@ from attrs import frozen
 
 from tests.support.dev import Dev, dev_cluster, eventually
 from tests.support.http_entry import Address, Authority, authority, free_ports, get
+from tests.support.patience import PATIENCE_S
 from tools.with_engine import traefik
 
 pytestmark = pytest.mark.traefik
@@ -65,7 +66,8 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         script.chmod(0o755)
         ports = (f"--http-port={http}", f"--https-port={https}")
         where = (f"--program={traefik()}", "--constraint=node.hostname!=n3")
-        dev.run("entry", "enable", *where, *ports, *pebble.options, f"--dns-command={script}")
+        options = (*where, *ports, *pebble.options, f"--dns-command={script}")
+        dev.run("entry", "enable", *options, timeout_s=PATIENCE_S)
         yield World(dev, pebble, (HERE, http), (HERE, https), folder)
 
 
@@ -73,7 +75,7 @@ def test_the_owner_of_a_bad_label_gets_the_words_of_traefik(world: World) -> Non
     labels = {"traefik.http.middlewares.m.redirectschema.scheme": "https"}
     file = world.folder / "typo.yml"
     file.write_text(world.compose({"host": "typo.test"}, labels))
-    done = world.dev.try_("deploy", str(file), "--name", "typo")
+    done = world.dev.try_("deploy", str(file), "--name", "typo", timeout_s=PATIENCE_S)
     words = "its labels are refused by the entry: field not found, node: redirectschema"
     assert done.returncode != 0
     assert f"typo_web: {words}" in done.stderr

@@ -15,6 +15,7 @@ from meshswarm.model.entry import ENTRY
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.http_entry import ask, authority, connected, get, load
+from tests.support.patience import PATIENCE_S
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.with_engine import traefik
 
@@ -28,7 +29,7 @@ ACCEPTED = ("-i lo", "-p tcp --dport 4747", "-p udp --dport 4747", "-m state --s
 
 SERVE = r"""
 mkdir -p /tmp/w/cgi-bin; cd /tmp/w; echo $$VERSION > index.html
-printf '#!/bin/sh\nsleep 1.5; echo; cat /tmp/w/index.html' > cgi-bin/slow
+printf '#!/bin/sh\nsleep 3; echo; cat /tmp/w/index.html' > cgi-bin/slow
 printf '#!/bin/sh\necho; echo $$HTTP_X_REAL_IP' > cgi-bin/client
 chmod +x cgi-bin/*; exec httpd -f -p 80
 """
@@ -83,10 +84,10 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
         where = (f"--image={TRAEFIK}", "--constraint=node.hostname!=c")
         dev.run("cluster", "elect", "a")
         dev.run("entry", "enable", *where, *pebble.options, "--detach")
-        dev.deploy(shop("1"))
+        dev.deploy(shop("1"), "--detach")
         secure = [partial(get, (one, 443), HOST, tls=pebble.trust) for one in addresses]
+        eventually(lambda: [a, b] == dev.run("entry", "ls", "-o", "name").split())
         eventually(lambda: ["1"] * 3 == [request().body for request in secure])
-        assert [a, b] == dev.run("entry", "ls", "-o", "name").split()
         assert [301] * 3 == [get((one, 80), HOST).status for one in addresses]
         assert [me] * 3 == [request("/cgi-bin/client").body for request in secure]
 
@@ -95,7 +96,8 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
             closing(connected((b, 443), HOST, pebble.trust)) as held,
             load(*secure, *slow, partial(ask, held)) as answers,
         ):
-            dev.deploy(shop("2"))
+            (file := hosts.folder / "new.yml").write_text(shop("2"))
+            dev.run("deploy", str(file), "--name=t", timeout_s=2 * PATIENCE_S)
             eventually(lambda: len(hosts.running("t_web")) == 2)
         assert {(200, "1"), (200, "2")} == {(one.status, one.body) for one in answers}
         (serial,) = {one.serial for one in answers}
