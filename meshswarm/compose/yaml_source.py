@@ -266,6 +266,7 @@ class _Composer:
         self._anchors: dict[str, Node] = {}
         self._open: list[_Open] = []
         self._roots: list[Node] = []
+        self._size = 0
 
     def compose(self, events: Iterator[Any]) -> tuple[Node, ...]:
         for event in events:
@@ -273,16 +274,16 @@ class _Composer:
                 case "DocumentStartEvent":
                     self._anchors = {}
                 case "AliasEvent":
-                    self._add(event, self._aliased(event))
+                    self._add_whole(event, self._aliased(event))
                 case "ScalarEvent":
-                    self._add(event, self._scalar(event), event.anchor)
+                    self._add_whole(event, self._scalar(event), event.anchor)
                 case "SequenceStartEvent":
                     self._enter(event, is_mapping=False)
                 case "MappingStartEvent":
                     self._enter(event, is_mapping=True)
                 case "SequenceEndEvent" | "MappingEndEvent":
                     done = self._open.pop()
-                    self._add(event, self._closed(event, done), done.anchor)
+                    self._add(event, self._closed(done), done.anchor)
                 case _:
                     pass
         if not self._roots:  # only comments, as in an override file that is not used now
@@ -294,9 +295,19 @@ class _Composer:
         self._report.fault(event.start_mark.line + 1, "", message)
         return _Stop()
 
-    def _add(self, event: Any, node: Node, anchor: str | None = None) -> None:
-        if node.size > MAX_NODES:
-            raise self._stop(event, f"more than {MAX_NODES} values, counting what aliases repeat")
+    def _count(self, event: Any, size: int) -> None:
+        """Count values as they are read, so that the rest of a file with too many is not read."""
+        self._size += size
+        if self._size > MAX_NODES:
+            which = " in all its documents" if self._roots else ", counting what aliases repeat"
+            raise self._stop(event, f"more than {MAX_NODES} values{which}")
+
+    def _add_whole(self, event: Any, node: Node, anchor: str | None = None) -> None:
+        """Count and add a node that takes a single event: a scalar or an alias."""
+        self._count(event, node.size)
+        self._add(event, node, anchor)
+
+    def _add(self, event: Any, node: Node, anchor: str | None) -> None:
         if node.depth > MAX_DEPTH:
             raise self._stop(event, f"nested more than {MAX_DEPTH} levels deep")
         if anchor is not None:
@@ -305,8 +316,6 @@ class _Composer:
             self._open[-1].children.append(node)
         else:
             self._roots.append(node)
-            if sum(root.size for root in self._roots) > MAX_NODES:
-                raise self._stop(event, f"more than {MAX_NODES} values in all its documents")
 
     def _aliased(self, event: Any) -> Node:
         if event.anchor not in self._anchors:
@@ -319,6 +328,7 @@ class _Composer:
         change = self._change(event, "map" if is_mapping else "seq")
         if len(self._open) > MAX_DEPTH:
             raise self._stop(event, f"nested more than {MAX_DEPTH} levels deep")
+        self._count(event, 1)
         line = event.start_mark.line + 1
         self._open.append(_Open(line, event.anchor, is_mapping, change))
 
@@ -351,7 +361,7 @@ class _Composer:
             line=line, origin=self._origin, change=change, value=value, written=event.value
         )
 
-    def _closed(self, event: Any, done: _Open) -> Node:
+    def _closed(self, done: _Open) -> Node:
         size = 1 + sum(child.size for child in done.children)
         depth = 1 + max((child.depth for child in done.children), default=0)
         if not done.is_mapping:
@@ -364,8 +374,6 @@ class _Composer:
                 size=size,
                 depth=depth,
             )
-        if size > MAX_NODES:  # before the merge keys unfold
-            raise self._stop(event, f"more than {MAX_NODES} values, counting what aliases repeat")
         entries = self._entries(done.children)
         return Mapping(
             line=done.line,

@@ -126,3 +126,13 @@ def test_any_bytes_only_ever_raise_invalid(data: bytes) -> None:
 def test_any_yaml_like_text_only_ever_raises_invalid(text: str) -> None:
     with contextlib.suppress(Invalid):
         parsed(text)
+
+
+@pytest.mark.parametrize("line", ["- x\n", "- [x]\n", "--- x\n"])
+def test_reading_stops_at_the_first_value_too_many(
+    line: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(yaml_source, "MAX_NODES", 100)
+    (fault,) = faults(line * 450)
+    assert "more than 100 values" in fault
+    assert int(fault.split(":")[1]) <= 101
