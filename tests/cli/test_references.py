@@ -44,3 +44,9 @@ class _Fields:
 
 def test_fields_are_read_off_the_source_with_their_texts() -> None:
     assert fields_of(_Fields) == {"first": "Its text, in two lines.", "second": ""}
+
+
+def test_the_limits_of_include_and_extends_are_listed() -> None:
+    [page] = [renewed(page) for page in GENERATED if page.stem == "limits"]
+    assert "| Entries of `include` in a project | 1,000 |" in page
+    assert "| Levels of `extends` | 100 |" in page

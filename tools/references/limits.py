@@ -102,6 +102,10 @@ LIMITS = {
     "Compose files": (
         Limit("Size of a file", _size(yaml_source.MAX_BYTES), FAULT),
         Limit("Files of a project", _number(assembly.MAX_FILES), FAULT),
+        Limit("Values in a file, with aliases unfolded", _number(yaml_source.MAX_NODES), FAULT),
+        Limit("Levels of lists and mappings", _number(yaml_source.MAX_DEPTH), FAULT),
+        Limit("Entries of `include` in a project", _number(assembly.MAX_INCLUDES), FAULT),
+        Limit("Levels of `extends`", _number(assembly.MAX_EXTENDS), FAULT),
         Limit("Length of a service's full name", f"{convert.MAX_NAME} characters", FAULT),
         Limit("Published ports of a service", _number(ports.MAX_PORTS), FAULT),
         Limit("Services under `depends_on`", _number(dependencies.MAX_DEPENDENCIES), FAULT),
