@@ -9,7 +9,7 @@ from meshswarm.cli.entry.deploying import check_routes
 from meshswarm.cli.messages import count, say
 from meshswarm.cli.network_changes import refuse_stuck
 from meshswarm.cli.network_specs import specs_of, upgrade_notes
-from meshswarm.cli.stack_changes import spec_changes, with_kept_replicas
+from meshswarm.cli.stack_changes import project_paths, spec_changes, with_kept_replicas
 from meshswarm.cli.volume_files import warn_of_kept_files
 from meshswarm.client import Client
 from meshswarm.compose.files import Content
@@ -88,7 +88,7 @@ async def planned(client: Client, loaded: Loaded) -> Planned:
 def _change(before: View, after: View, name: str) -> str:
     """Return the changes in the service's spec, or "" if the service is new, removed or a job."""
     old, new = before.service_named(name), after.service_named(name)
-    return spec_changes(old.spec, new.spec) if old and new else ""
+    return spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""
 
 
 async def _put(client: Client, view: View, file: Content) -> list[Command]:
@@ -97,7 +97,7 @@ async def _put(client: Client, view: View, file: Content) -> list[Command]:
     Nothing is sent to the cluster to be stored.
     """
     if file.kind is FileKind.CONFIG:
-        return [PutConfig(name=file.name, data=file.data)]
+        return [PutConfig(name=file.name, data=file.data, labels=file.labels)]
     if file.name in view.secrets:  # only managers can tell whether the content differs
         return [await client.sealed(file.name, file.data)]
     key_id = next(iter(view.secrets_keys), "none")

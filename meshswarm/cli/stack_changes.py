@@ -10,9 +10,9 @@ from meshswarm.cli.entry.deploying import with_entry
 from meshswarm.cli.network_specs import fitted_stack
 from meshswarm.cli.rows import plain
 from meshswarm.compose.load import Loaded
-from meshswarm.compose.project_files import Writable
+from meshswarm.compose.project_files import PATH_LABEL, Writable
 from meshswarm.control.slots import Slot, slots_of
-from meshswarm.model.file import FileUse
+from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
@@ -120,20 +120,35 @@ def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
             yield f"{service.name}: replicas {numbers}, as the file says"
 
 
-def spec_changes(before: ServiceSpec, after: ServiceSpec) -> str:
+def project_paths(*views: View) -> dict[str, str]:
+    """Return the paths of project files by the names of the configs that hold them."""
+    return {
+        config.name: config.labels[PATH_LABEL]
+        for view in views
+        for config in view.configs.values()
+        if PATH_LABEL in config.labels
+    }
+
+
+def spec_changes(before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]) -> str:
     """Return the differences in one line: `image shop:1 -> shop:2, replicas 3 -> 5`."""
-    changes = changes_of(before, after)
+    changes = changes_of(before, after, paths)
     more = len(changes) - MAX_CHANGES
     return ", ".join(map(str, changes[:MAX_CHANGES])) + (f" and {more} more" if more > 0 else "")
 
 
-def changes_of(before: ServiceSpec, after: ServiceSpec) -> tuple[Change, ...]:
-    """Return every value that differs between two versions of a service."""
+def changes_of(
+    before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]
+) -> tuple[Change, ...]:
+    """Return every value that differs between two versions of a service.
+
+    `paths` is the result of `project_paths`.
+    """
     old: dict[Path, object] = {}
     new: dict[Path, object] = {}
     for path, was, now in _differing(before, after):
-        old |= _values(was, path)
-        new |= _values(now, path)
+        old |= _values(was, path, paths)
+        new |= _values(now, path, paths)
     keys = [key for key in {**old, **new} if old.get(key) != new.get(key)]
     return tuple(_change(key, old.get(key), new.get(key)) for key in keys)
 
@@ -154,14 +169,31 @@ def _differing(before: object, after: object, path: Path = ()) -> Iterator[tuple
         yield path, before, after
 
 
-def _values(part: Any, path: Path) -> dict[Path, object]:
+def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, object]:
     """Return the values in a part of the spec by their keys. Each config and secret is one
     value."""
     if part is _NOTHING:
         return {}
     if path == ("task", "files"):
-        return {(FILES, f"{use.kind.value} {use.source}"): plain(use) for use in part}
+        return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
     return dict(_leaves(plain(part), path))
+
+
+def _named_files(uses: Iterable[FileUse], paths: Mapping[str, str]) -> dict[str, list[FileUse]]:
+    """Group the uses by their names for people: `secret shop_key`, `file nginx.conf`."""
+    named: dict[str, list[FileUse]] = {}
+    name = ""
+    for use in uses:
+        if use.form is not FileForm.MORE:  # a further piece has the name of the first
+            name = _file_name(use, paths)
+        named.setdefault(name, []).append(use)
+    return named
+
+
+def _file_name(use: FileUse, paths: Mapping[str, str]) -> str:
+    if use.kind is not FileKind.CONFIG or use.source not in paths:
+        return f"{use.kind.value} {use.source}"
+    return f"{'file' if use.form is FileForm.WHOLE else 'folder'} {paths[use.source]}"
 
 
 def _leaves(value: object, path: Path = ()) -> Iterator[tuple[Path, object]]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from attrs import Factory, frozen
 
 from meshswarm.cli.messages import count
-from meshswarm.cli.stack_changes import Change, changes_of
+from meshswarm.cli.stack_changes import Change, changes_of, project_paths
 from meshswarm.model.service import Service
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.store.handlers.files import is_reload
@@ -100,10 +100,11 @@ def _service(
     if old is None or new is None:
         return PlannedService(name=name, action=action, tasks=tasks)
     replaced = _replaced(before, old, new)
+    changes = changes_of(old.spec, new.spec, project_paths(before, after))
     return PlannedService(
         name=name,
         action=action,
-        changes=changes_of(old.spec, new.spec) + ((DEPENDENCY,) if effect == "restarted" else ()),
+        changes=changes + ((DEPENDENCY,) if effect == "restarted" else ()),
         replaced=replaced,
         at_once=new.spec.update.parallelism if replaced else 0,
         order=new.spec.update.order.value if replaced else None,

@@ -152,3 +152,25 @@ def test_a_service_that_has_a_path_of_its_host_keeps_it(client, project, capsys)
     assert main(["deploy", "-d"], client.connect) == 0
     assert client.view.find_service("shop_web").spec.task.mounts == mounts[1:]
     assert mounts[1].source == str(project / "html")
+
+
+@pytest.mark.parametrize("command", [["plan"], ["deploy", "--dry-run"]])
+def test_a_plan_names_changed_files_by_their_paths(client, project, capsys, command):
+    assert main(["deploy", "-d"], client.connect) == 0
+    (project / "nginx.conf").write_text("two")
+    (project / "html" / "large.js").write_bytes(bytes(1 << 20))  # takes a second config
+    capsys.readouterr()
+    main(command, client.connect)
+    said = "".join(capsys.readouterr())
+    assert "file nginx.conf changed" in said
+    assert "folder html changed" in said
+    assert "config shop_" not in said
+    assert "added" not in said
+
+
+def test_a_plan_names_added_and_removed_files_by_their_paths(client, project, capsys):
+    assert main(["deploy", "-d"], client.connect) == 0
+    (project / "nginx.conf").rename(project / "new.conf")
+    (project / "compose.yaml").write_text(TEXT.replace("./nginx.conf", "./new.conf"))
+    main(["plan"], client.connect)
+    assert "  file nginx.conf removed\n  file new.conf added\n" in capsys.readouterr().out
