@@ -19,6 +19,7 @@ from meshswarm.cli.wait_state import (
     Goal,
     SlotProgress,
     crash_loops,
+    final_causes,
     is_reached,
     progress,
     slot_name,
@@ -90,10 +91,9 @@ async def _ending(client: Client, view: View, goal: Goal) -> MeshswarmError | No
 
 async def _given_up(client: Client, slots: tuple[SlotProgress, ...]) -> MeshswarmError | None:
     """Return an error if every missing slot has ended for good or keeps failing."""
-    missing = [slot for slot in slots if not slot.is_done]
-    if all(slot.needs_user for slot in missing):
-        if all(slot.failed is not None for slot in missing):
-            return await crash_error(client, missing)
+    if causes := final_causes(slots):
+        if all(slot.failed is not None for slot in causes):
+            return await crash_error(client, causes)
         return _failed(MeshswarmError, slots, "and will stay so")
     looping = crash_loops(slots)
     return await crash_error(client, looping) if looping else None

@@ -188,9 +188,21 @@ def crash_loops(slots: Sequence[SlotProgress]) -> list[SlotProgress]:
         and slot.failed is not None
         and max(slot.failed.created_at_ms, slot.failed.not_before_ms) >= settled_ms
     ]
-    stuck = _in_need_of({slot.service for slot in looping}, slots)
+    ended = [slot for slot in slots if slot.needs_user]
+    stuck = _in_need_of({slot.service for slot in (*looping, *ended)}, slots)
     rest = [slot for slot in slots if slot not in looping and slot.needs not in stuck]
     return looping if all(slot.is_done or slot.needs_user for slot in rest) else []
+
+
+def final_causes(slots: Sequence[SlotProgress]) -> list[SlotProgress]:
+    """Return the slots that need a user, if nothing else can still make progress.
+
+    Slots that only wait for these, directly or through others, are left out.
+    """
+    missing = [slot for slot in slots if not slot.is_done]
+    stuck = _in_need_of({slot.service for slot in missing if slot.needs_user}, missing)
+    causes = [slot for slot in missing if slot.needs not in stuck]
+    return causes if all(slot.needs_user for slot in causes) else []
 
 
 def _in_need_of(names: set[str], slots: Sequence[SlotProgress]) -> set[str]:

@@ -270,3 +270,20 @@ def test_what_cannot_be_started_at_all_has_no_log_to_show(
         "  - shop_web.1 rejected on n1: port 80 is taken on this node",
         " hint: meshswarm why shop_web",
     ]
+
+
+@pytest.mark.parametrize("length", [1, 2])
+def test_a_chain_that_waits_for_a_final_failure_ends_a_deploy_with_that_failure(
+    client: FakeClient, compose: str, capsys: Capture, length: int
+) -> None:
+    chain = [
+        "  api: {x-meshswarm: {runtime: process}, command: [serve],"
+        " depends_on: {web: {condition: service_completed_successfully}}}\n",
+        "  cdn: {x-meshswarm: {runtime: process}, command: [serve], depends_on: [api]}\n",
+    ]
+    once = COMPOSE.replace('["crash"]', '["crash"], restart: "no"')
+    Path(compose).write_text(once + "".join(chain[:length]))
+    assert main(["deploy", compose, "--name", "shop", "--timeout", "3"], client.connect) == 1
+    said = capsys.readouterr().err
+    assert "error: shop_web has failed, and is not started again" in said
+    assert "shop_web.1 | no DATABASE_URL" in said
