@@ -16,6 +16,7 @@ from meshswarm.cli.output import Column, Listing, Row
 from meshswarm.cli.overlay_status import Overlay
 from meshswarm.cli.voting_notes import Votes
 from meshswarm.control.filters import addresses_of
+from meshswarm.control.slots import slots_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeRole, NodeState
@@ -57,10 +58,29 @@ def _running(row: Row) -> str:
     if row["run_phase"] is None:
         phase = row["rollout_phase"]
         under_way = f" ({str(phase).replace('_', ' ')})" if phase in UNDER_WAY else ""
-        return f"{row['running']}/{row['desired']}{under_way}"
+        return _counts(row) + under_way
     over = ", over" if row["run_phase"] == RunPhase.FAILED.value else ""
     failed = f", {row['failed']} failed" if row["failed"] else ""
     return f"{row['running']} ({row['completed']}/{row['desired']} complete{failed}{over})"
+
+
+def _counts(row: Row) -> str:
+    """Return `running/desired` with the completed slots, or `completed` if there are no others."""
+    counts, completed = f"{row['running']}/{row['desired']}", _int(row["completed_slots"])
+    if not completed:
+        return counts
+    is_all = not row["running"] and completed >= _int(row["desired"])
+    return "completed" if is_all else f"{counts} ({completed} completed)"
+
+
+def _completed_slots(tasks: Sequence[Task]) -> int:
+    """Return the number of slots whose last task has completed and has no successor."""
+    if not any(task.status.state is TaskState.COMPLETE for task in tasks):
+        return 0  # most services; sorting their tasks into slots would take longer
+    return sum(
+        slot.live is None and not slot.is_left and slot.tasks[-1].status.state is TaskState.COMPLETE
+        for slot in slots_of(tasks)
+    )
 
 
 def service_row(view: View, service: Service) -> Row:
@@ -70,7 +90,8 @@ def service_row(view: View, service: Service) -> Row:
     A task whose node is down does not count as running: nobody knows whether it does.
     """
     spec, run = service.spec, view.runs.get(service.id)
-    live = [task for task in view.tasks_of(service.id) if task.is_live]
+    tasks = view.tasks_of(service.id)
+    live = [task for task in tasks if task.is_live]
     rollout = view.rollouts.get(service.id)
     running = [
         task
@@ -90,6 +111,7 @@ def service_row(view: View, service: Service) -> Row:
         "rollout_phase": rollout.phase.value if rollout else None,
         "run_phase": run.phase.value if run else None,
         "completed": run.completed if run else None,
+        "completed_slots": 0 if spec.mode.is_job else _completed_slots(tasks),
         "failed": run.failed if run else None,
         "runtime": spec.task.runtime.value,
         "image": spec.task.image,
@@ -306,7 +328,7 @@ def stacks(view: View) -> Listing:
         columns=(
             Column("NAME", "name", is_kept=True),
             Column("SERVICES", "services"),
-            Column("RUNNING", lambda row: f"{row['running']}/{row['desired']}", is_kept=True),
+            Column("RUNNING", _counts, is_kept=True),
             Column("CREATED", "created_at", is_wide=True),
             Column("UPDATED", "updated_at", is_wide=True),
         ),
@@ -326,6 +348,7 @@ def _stack_row(view: View, name: str) -> Row:
         "services": len(view.services_of(name)),
         "running": sum(_int(row["running"]) + _int(row["completed"] or 0) for row in rows),
         "desired": sum(_int(row["desired"]) for row in rows),
+        "completed_slots": sum(_int(row["completed_slots"]) for row in rows),
         "created_at": instant(view.stacks[name].created_at_ms),
         "updated_at": instant(view.stacks[name].updated_at_ms),
     }

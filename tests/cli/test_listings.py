@@ -407,3 +407,25 @@ def test_a_stranger_is_not_authorised_to_see_the_status(
     client.answers = [Answer(name="n1", address="n1:4747", error=refused)]
     assert main(["cluster", "status"], client.connect) == 4
     assert "n1 (n1:4747): our key is not in its list" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("other", "shown"),
+    [
+        (TaskState.COMPLETE, "completed"),
+        (TaskState.RUNNING, "1/2 (1 completed)"),
+        (TaskState.FAILED, "0/2 (1 completed)"),
+    ],
+)
+@pytest.mark.parametrize("noun", ["service", "stack"])
+def test_completed_slots_do_not_look_like_failed_ones(
+    capsys: pytest.CaptureFixture[str], noun: str, other: TaskState, shown: str
+) -> None:
+    view = with_stack(cluster_of("n1"), stack("shop", seed=2))
+    view = with_task(view, "shop_seed", 1, "n1", TaskState.COMPLETE)
+    client = FakeClient(with_task(view, "shop_seed", 2, "n1", other))
+    assert main([noun, "ls"], client.connect) == 0
+    assert f"  {shown}" in capsys.readouterr().out
+    [row] = as_json(client, capsys, noun, "ls")
+    assert (row["running"], row["desired"]) == (int(other is TaskState.RUNNING), 2)
+    assert row.get("completed") is None

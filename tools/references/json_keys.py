@@ -114,6 +114,7 @@ SECTIONS = (
             "rollout_phase": f"State of the last rollout: {one_of(RolloutPhase)}",
             "run_phase": f"State of a job's run: {one_of(RunPhase)}",
             "completed": "Tasks of a job that completed",
+            "completed_slots": "Slots that completed and do not run again, except those of jobs",
             "runtime": one_of(RuntimeKind),
             "image": "Its image",
             "ports": "Published ports, as `PUBLISHED:TARGET`",
@@ -155,6 +156,7 @@ SECTIONS = (
         {
             "services": "Number of its services",
             "running": "Tasks that run, and tasks of jobs that completed",
+            "completed_slots": "Slots that completed and do not run again, except those of jobs",
             "desired": "Tasks that should run, or complete",
         },
     ),
