@@ -36,6 +36,8 @@ class Kind:
     name: str
     printed_by: str
     """The command that prints such a line."""
+    printed_after: str = ""
+    """The command that is printed before the line, and is often copied with it."""
 
     @property
     def start(self) -> str:
@@ -43,8 +45,18 @@ class Kind:
         return f"{self.tag}{self.version}-"
 
 
-CONTEXT = Kind(tag="msc", name="client context", printed_by="meshswarm context show --line")
-JOIN_TOKEN = Kind(tag="msj", name="join token", printed_by="meshswarm cluster token create")
+CONTEXT = Kind(
+    tag="msc",
+    name="client context",
+    printed_by="meshswarm context show --line",
+    printed_after="meshswarm context add",
+)
+JOIN_TOKEN = Kind(
+    tag="msj",
+    name="join token",
+    printed_by="meshswarm cluster token create",
+    printed_after="meshswarm node join",
+)
 UNLOCK_KEY = Kind(tag="msk", name="unlock key", printed_by="meshswarm cluster lock")
 KINDS = {kind.tag: kind for kind in (CONTEXT, JOIN_TOKEN, UNLOCK_KEY)}
 
@@ -70,6 +82,8 @@ def decode(kind: Kind, text: str) -> bytes:
     :raises Invalid: if the text is not a whole, undamaged line of this kind and version.
     """
     line = "".join(text.split())
+    for known in KINDS.values():
+        line = line.removeprefix(known.printed_after.replace(" ", ""))
     _check_start(kind, line)
     if foreign := _FOREIGN.search(line):
         raise Invalid(

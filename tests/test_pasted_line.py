@@ -89,3 +89,14 @@ def test_a_line_always_fits_a_terminal() -> None:
     with pytest.raises(Invalid, match=r"too large for a line to paste: \d+ of at most 4095"):
         encode(CONTEXT, bytes(longest + 10))
     assert "incomplete" not in refusal(LINE * 1_000_000).message
+
+
+def test_a_join_token_is_read_from_the_whole_printed_line() -> None:
+    assert decode(JOIN_TOKEN, f"  meshswarm node join {encode(JOIN_TOKEN, b'abc')}\n") == b"abc"
+
+
+def test_a_context_is_read_from_the_whole_printed_line() -> None:
+    line = f"meshswarm context add {encode(CONTEXT, b'abc')}\n"
+    assert decode(CONTEXT, line) == b"abc"
+    with pytest.raises(Invalid, match="this is a client context, not a join token"):
+        decode(JOIN_TOKEN, line)
