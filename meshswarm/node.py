@@ -226,6 +226,7 @@ def _stand_in(
         LockedManager(settings.me.name, directory, limits, endpoint, roles.unlocked)
     else:
         endpoint.answer_as_worker()
+        roles.worker_endpoint = endpoint
     endpoint.set_needs(NEEDS)
     endpoint.on_call(MANAGERS, roles.tell_managers, roles=EVERYONE)
 

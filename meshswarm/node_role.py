@@ -12,6 +12,7 @@ from meshswarm import codec
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
+from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
@@ -42,6 +43,8 @@ class RoleWatch:
         self.is_removed = False
         self.manager: ManagerNode | None = None
         """The manager of this node, if it is one and can read its data."""
+        self.worker_endpoint: Endpoint | None = None
+        """The endpoint of this node, if it is a worker. Only present managers may connect to it."""
         self._file = file
         self._addresses = addresses
         self._role = role
@@ -83,6 +86,8 @@ class RoleWatch:
         elif roster.role is self._role:
             if self.manager is not None:
                 self.manager.learn_managers(managers_in(roster), roster.as_of)
+            elif self.worker_endpoint is not None and roster.managers:
+                self.worker_endpoint.set_managers(managers_in(roster))
         elif is_saved:
             self._new_role = roster.role
             self._stop.set()

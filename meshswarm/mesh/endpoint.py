@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import zmq
+from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Locked, Unavailable
 from meshswarm.ids import NodeId
@@ -200,6 +201,17 @@ class Endpoint:
                 peer.id, peer.address
             ):
                 self._hang_up(peer.id)
+
+    def set_managers(self, managers: Collection[Peer]) -> None:
+        """Replace the managers in a worker's allow list. Open links keep their addresses."""
+        taken = {peer.id for peer in managers} | {peer.name for peer in managers}
+        others = [
+            peer
+            for peer in self._site.allowed.values()
+            if peer.role is not PeerRole.MANAGER and taken.isdisjoint((peer.id, peer.name))
+        ]
+        dialed = [evolve(one, address=self._addresses.get(one.id, one.address)) for one in managers]
+        self.set_peers([*others, *dialed])
 
     def answer_as_worker(self) -> None:
         """Refuse calls that only managers answer, and say that this node is a worker."""

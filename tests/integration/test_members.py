@@ -144,6 +144,21 @@ def test_a_worker_that_managers_do_not_reach_stays_a_worker(
         assert roles(nodes) == {"n1": "manager", "n2": "worker"}
 
 
+def test_workers_are_promoted_one_after_the_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """n2 has to reach n3, which started before n2 was a manager."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    with joined_nodes(tmp_path / "nodes", **PATIENT) as nodes:
+        nodes.init("n1")
+        nodes.join("n2")
+        nodes.join("n3")
+        eventually(lambda: len(roles(nodes)) == 3)
+        for name in ("n2", "n3"):
+            nodes.dev.run("node", "promote", name)
+        assert set(roles(nodes).values()) == {"manager"}
+
+
 def leave_without_context(nodes: JoinedNodes, name: str) -> None:
     """Take the node out as on its own host, which knows no cluster as a client."""
     environment = {**os.environ, "XDG_CONFIG_HOME": str(nodes.directory / "nobody")}

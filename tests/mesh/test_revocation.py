@@ -7,10 +7,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.errors import Denied, KeyRefused, Unavailable
+from meshswarm.mesh import keys
 from meshswarm.mesh.peers import EVERYONE, Lane, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.access import Access, AccessRole
-from tests.mesh.meeting import Way, eventually, meet
+from tests.mesh.meeting import Way, eventually, meet, peer_of
 
 HOUR_S = 3600.0
 
@@ -118,3 +119,21 @@ async def _error_of(call: object) -> Exception | None:
     except (Denied, Unavailable) as error:
         return error
     return None
+
+
+async def test_a_worker_cuts_off_a_former_manager() -> None:
+    async with meet(role=PeerRole.MANAGER) as meeting:
+        await meeting.link.ready(HOUR_S)
+        meeting.server.set_managers([peer_of(keys.generate(), "successor")])
+        await eventually(lambda: not meeting.link.is_up)
+        with pytest.raises(KeyRefused):
+            await meeting.link.call(Lane.CONTROL, "slow", timeout_s=HOUR_S)
+
+
+async def test_a_worker_keeps_its_link_to_a_manager_that_it_dialed_at_another_address() -> None:
+    async with meet(role=PeerRole.WORKER) as meeting:
+        await meeting.link.ready(HOUR_S)
+        manager = meeting.link.peer
+        meeting.asker.set_managers([evolve(manager, address="127.0.0.1:1")])
+        assert meeting.asker.link(manager) is meeting.link
+        assert meeting.link.is_up
