@@ -41,6 +41,10 @@ OPEN_TIMEOUT_S = 5.0
 """How long a manager may take for the first message of a session. One without a quorum sends
 none."""
 
+RECONNECT_S = 0.1
+"""How long a further attempt waits for the connection to a manager, which is dialed in the
+background all the time. A round over lost managers must end before this node counts as down."""
+
 PROPOSE_TIMEOUT_S = 10.0
 FETCH_TIMEOUT_S = 10.0
 
@@ -215,17 +219,24 @@ class Session:
     async def _keep_open(self) -> None:
         failures = 0
         refused_at: float | None = None
+        logged: dict[str, str] = {}
         while True:
             manager = self._managers[failures % len(self._managers)]
             try:
+                if failures >= len(self._managers):
+                    await self._endpoint.link(manager).ready(RECONNECT_S)
                 async for change in self._changes(manager):
                     failures = 0
                     refused_at = None
+                    logged.clear()
                     self._on_change(change)
             except Conflict:
                 raise
             except MeshswarmError as error:
-                log.warning("session manager=%s over: %s", manager.name, error.message)
+                is_repeated = logged.get(manager.name) == error.message
+                logged[manager.name] = error.message
+                level = logging.DEBUG if is_repeated else logging.WARNING
+                log.log(level, "session manager=%s over: %s", manager.name, error.message)
                 if isinstance(error, KeyRefused):
                     refused_at = self._note_refusal(refused_at)
                     if await self._is_removed(manager):

@@ -265,6 +265,9 @@ class SimLink(Link):
     def open(self, *lanes: Lane) -> None:
         """Do nothing: here all lanes are one."""
 
+    async def ready(self, timeout_s: float) -> None:
+        """Do nothing: here a request without a connection fails by itself."""
+
     def notify(
         self, lane: Lane, kind: str, body: object = None, payloads: Sequence[bytes] = ()
     ) -> bool:

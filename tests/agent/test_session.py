@@ -1,6 +1,7 @@
 """The session and the whole agent against toy managers, over real sockets on the loopback."""
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -16,6 +17,7 @@ from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.agent.session import KEY_REFUSED
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.control.liveness import LivenessPolicy
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, TaskId
 from meshswarm.mesh import keys
@@ -29,6 +31,7 @@ from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import RegisterNode, ReportTasks, decode_command
 from meshswarm.store.outcome import Outcome
 from tests.agent.assignments import assignment, full, upsert
+from tests.mesh.meeting import peer_of
 from tests.support.patience import PATIENCE_S
 
 T1 = TaskId("t1")
@@ -54,7 +57,7 @@ class Manager:
         self.beats = 0
         self.answers_beats = True
         self.answers_proposals = True
-        self.refusal: Conflict | None = None
+        self.refusal: Conflict | Unavailable | None = None
         self.epoch: int | None = None
         self.endpoint: Endpoint
 
@@ -127,6 +130,7 @@ async def world(
     epoch: int | None = None,
     settings: AgentSettings = SETTINGS,
     on_roster: Callable[[Roster], None] | None = None,
+    lost: tuple[Peer, ...] = (),
 ) -> AsyncIterator[World]:
     mine = keys.generate()
     node = Peer(name="worker", role=PeerRole.WORKER, public_key=mine.public)
@@ -145,7 +149,7 @@ async def world(
             cluster_id=ClusterId("cluster"),
             incarnation=7,
         )
-        peers = [manager.peer for manager in managers]
+        peers = [*(manager.peer for manager in managers), *lost]
         agent = Agent(
             endpoint, settings, identity, peers, path, runtimes=[fake], on_roster=on_roster
         )
@@ -255,9 +259,32 @@ async def test_a_node_whose_key_no_manager_knows_says_once_what_to_do(
         for manager in here.managers:
             manager.endpoint.set_peers([])
         await until(lambda: KEY_REFUSED in caplog.messages)
+        caplog.set_level("DEBUG", "meshswarm.agent.session")
         before = len(caplog.messages)
         await until(lambda: len(caplog.messages) > before + 4)
         assert 1 == caplog.messages.count(KEY_REFUSED)
+
+
+@pytest.mark.slow
+async def test_a_worker_finds_the_last_manager_before_it_counts_as_down(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """As after `cluster recover`: the other managers never answer."""
+    caplog.set_level("DEBUG", "meshswarm.agent.session")
+    refusal = "session manager=m1 over: no leader"
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        lost = tuple(peer_of(keys.generate(), name, address=address) for name in ("m2", "m3"))
+        async with world(tmp_path, "m1", lost=lost) as here:
+            (survivor,) = here.managers
+            survivor.refusal = Unavailable("no leader")
+            await until(lambda: caplog.messages.count(refusal) >= 2)
+            survivor.refusal, since_s = None, time.monotonic()
+            await until(here.serving)
+            assert time.monotonic() - since_s < LivenessPolicy().down_ms / 1_000
+    levels = [record.levelname for record in caplog.records if record.message == refusal]
+    assert levels.count("WARNING") == 1
 
 
 async def refused(path: Path) -> None:
