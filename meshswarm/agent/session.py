@@ -58,8 +58,9 @@ the log does not know a new key yet."""
 
 KEY_REFUSED = (
     "no manager knows the key of this node, and none confirms that the node was removed. Its "
-    "tasks keep running. To let the host join again, stop this node, delete its data directory, "
-    "settings and key, and run `meshswarm node join TOKEN`"
+    "tasks keep running. If managers are locked, run `meshswarm cluster unlock`. Otherwise, to "
+    "let the host join again, stop this node, delete its data directory, settings and key, and "
+    "run `meshswarm node join TOKEN`"
 )
 
 DESCRIBE_INTERVAL_S = 20.0

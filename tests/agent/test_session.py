@@ -263,6 +263,7 @@ async def test_a_node_whose_key_no_manager_knows_says_once_what_to_do(
         before = len(caplog.messages)
         await until(lambda: len(caplog.messages) > before + 4)
         assert 1 == caplog.messages.count(KEY_REFUSED)
+    assert "cluster unlock" in KEY_REFUSED, "locked managers do not know the workers that joined"
 
 
 @pytest.mark.slow
