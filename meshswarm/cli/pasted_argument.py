@@ -5,6 +5,7 @@ Such lines are secrets, and other users of a host can see the arguments of its p
 
 import sys
 
+from meshswarm.errors import Invalid
 from meshswarm.pasted_line import LINE_LENGTH_MAX, Kind, decode
 
 INPUT_BYTES_MAX = 4 * LINE_LENGTH_MAX
@@ -23,7 +24,13 @@ def payload_of(argument: str, kind: Kind) -> bytes:
 
 def _from_stdin(kind: Kind) -> str:
     if not sys.stdin.isatty():
-        return sys.stdin.buffer.read(INPUT_BYTES_MAX).decode("utf-8", "replace")
+        data = sys.stdin.buffer.read(INPUT_BYTES_MAX)
+        if not data:
+            raise Invalid(
+                f"this command needs the {kind.name} on standard input, which is empty",
+                hint=f"pipe in the line that `{kind.printed_by}` has printed",
+            )
+        return data.decode("utf-8", "replace")
     from getpass import getpass
 
     try:

@@ -52,7 +52,9 @@ def refuse_needless(outlook: Outlook) -> None:
     needed = (len(survivor.others) + 1) // 2 + 1
     if not outlook.damage and len(voting) + 1 >= needed:
         raise Conflict(
-            f"{listed([own, *voting])} have their data, and are a majority",
+            f"{listed([own, *voting])} have their data, and are a majority"
+            if voting
+            else f"{own} is the only manager that votes, and has its data",
             hint=f"start {own}: the cluster then continues without a loss",
         )
     newest = max(sound, key=_last, default=None)

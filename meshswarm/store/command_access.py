@@ -88,9 +88,11 @@ def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: 
         stack = one.stack or stack_of(one.name, access.stacks, view)
         if access.stacks and stack not in access.stacks:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
+            limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(
-                f"{one.kind} {one.name} {owner}, and {client} may only change "
-                f"{', '.join(access.stacks)}",
+                f"{limit}, not stack {one.name}"
+                if one.kind == "stack"
+                else f"{one.kind} {one.name} {owner}, and {limit}",
                 hint=f"an admin of the cluster can give {client} further stacks",
             )
 

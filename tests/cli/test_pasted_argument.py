@@ -27,7 +27,7 @@ def test_the_argument_holds_the_line_or_names_standard_input(
     assert payload_of("-", CONTEXT) == b"payload"
 
 
-@pytest.mark.parametrize("raw", [b"", b"\xff\xfe\x00", b"\n" * 10_000_000])
+@pytest.mark.parametrize("raw", [b"\xff\xfe\x00", b"\n" * 10_000_000], ids=["binary", "blank"])
 def test_other_input_is_refused(monkeypatch: pytest.MonkeyPatch, raw: bytes) -> None:
     given(monkeypatch, raw)
     with pytest.raises(Invalid, match="this is not a client context"):
@@ -60,3 +60,9 @@ def test_a_terminal_does_not_show_the_longest_line() -> None:
     assert int(out) == len(payload)
     assert b"msc1-" not in shown
     assert shown.startswith(b"Paste the client context and press Enter")
+
+
+def test_empty_input_says_what_was_expected_there(monkeypatch: pytest.MonkeyPatch) -> None:
+    given(monkeypatch, b"")
+    with pytest.raises(Invalid, match="needs the client context on standard input"):
+        payload_of("-", CONTEXT)

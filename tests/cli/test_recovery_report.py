@@ -44,6 +44,7 @@ def outlook(*answers: Answer, commit: int = 99, view: View = STATE, **fields: An
     ("answers", "said"),
     [
         ((answer("n2", leader="n2"), answer("n3")), "the cluster works: n2 leads"),
+        ((), "n1 is the only manager that votes, and has its data"),
         ((answer("n2"), silent("n3")), "n1 and n2 have their data, and are a majority"),
         (
             (answer("n2", last_index=Index(101)), *map(silent, ("n3", "n4", "n5"))),

@@ -102,7 +102,8 @@ def test_who_may_deploy_one_stack_may_change_all_of_it(command: Simple) -> None:
 @pytest.mark.parametrize("place", range(len(about("shop"))))
 def test_who_may_deploy_one_stack_may_change_no_other(name: str, place: int) -> None:
     command = about(name)[place]
-    with pytest.raises(Denied, match=f"{name}, and anna may only change shop"):
+    limit = "anna may only change shop"
+    with pytest.raises(Denied, match=f"{name}, and {limit}|{limit}, not stack {name}"):
         check_command(command, "anna", SHOP, VIEW)
     check_command(command, "anna", Access(role=AccessRole.DEPLOY), VIEW)
 
@@ -171,3 +172,8 @@ def test_a_name_belongs_to_the_longest_stack_that_it_begins_with() -> None:
     names = ["shop_web", "shop_eu_web", "shop_us_web", "shop", "web", "bank_a_b"]
     stacks = [stack_of(name, ("shop",), VIEW) for name in names]
     assert ["shop", "shop_eu", "shop", None, None, "bank"] == stacks
+
+
+def test_a_foreign_stack_is_named_once() -> None:
+    with pytest.raises(Denied, match="anna may only change shop, not stack bank"):
+        check_command(PutStack(spec=StackSpec(name="bank", services=())), "anna", SHOP, VIEW)
