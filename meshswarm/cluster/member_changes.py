@@ -79,16 +79,17 @@ def gone(view: View, conf: ConfState, policy: LivenessPolicy, now_ms: int = 0) -
     leave Raft first, since the others may need their votes until then. They also become workers
     first, or they would not learn that they were removed.
     """
+    now_ms = max(now_ms, view.clock_ms)
     for member in view.members.values():
         if not member.leaves or member.id in conf.members:
             continue
         node = view.nodes.get(member.id)
-        is_late = member.leaves_by_ms is not None and member.leaves_by_ms <= view.clock_ms
+        is_late = member.leaves_by_ms is not None and member.leaves_by_ms <= now_ms
         is_idle = is_late or not any(task.is_live for task in view.tasks_on(member.id))
         is_down = node is None or node.state is NodeState.DOWN
         is_worker = node is not None and node.role is NodeRole.WORKER
         is_needed = not (is_down or (is_idle and (is_worker or is_late)))
-        if not is_needed and not _may_run_on(view, member, policy, max(now_ms, view.clock_ms)):
+        if not is_needed and not _may_run_on(view, member, policy, now_ms):
             yield member.id
 
 

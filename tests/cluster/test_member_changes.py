@@ -86,6 +86,14 @@ def test_a_node_stays_while_a_task_that_must_not_run_twice_may_run_there(state):
     assert list(gone(ended, ConfState((A,)), policy, NOW_MS)) == [host.id]
 
 
+def test_the_time_to_leave_runs_out_although_nothing_is_written():
+    host, web, by_ms = node("b", role=NodeRole.WORKER), service("web"), NOW_MS + 60_000
+    leaving = {host.id: member(host.id, MemberRole.WORKER, leaves_by_ms=by_ms)}
+    view = evolve(build([host], [web], [task(web, on=host)]), members=leaving)
+    assert list(gone(view, ConfState((A,)), LivenessPolicy(), by_ms - 1)) == []
+    assert list(gone(view, ConfState((A,)), LivenessPolicy(), by_ms)) == [host.id]
+
+
 def test_a_removed_manager_stays_connected_while_its_vote_counts():
     rows = {one.id: one for one in (member(A), member(B, MemberRole.WORKER, removed_at_ms=1))}
     membership = Membership([], [A], peer_of=lambda row, role: peer(row.name, role))
