@@ -249,7 +249,7 @@ def _tell_end(view: "View", spec: "StackSpec", without_replicas: "Collection[str
 
 
 async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "StackSpec":
-    """Return the stack to propose, unless one of its networks cannot be as the file says.
+    """Return the stack to propose, unless a volume or network cannot be as the file says.
 
     The cluster's tasks are only read if that is possible.
     """
@@ -258,11 +258,13 @@ async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "Stack
     from meshswarm.cli.network_specs import specs_of, upgrade_notes
     from meshswarm.cli.progress import TABLES
     from meshswarm.cli.stack_changes import with_kept_replicas
+    from meshswarm.cli.volume_warnings import refuse_hidden_data
 
     for note in upgrade_notes(before, specs_of(loaded.spec)):
         say(f"note: {note}")
     spec = with_kept_replicas(before, loaded)
     check_routes(before, spec)
+    refuse_hidden_data(before, spec.services)
     if needs_check(before, spec):
         refuse_stuck(await client.read(*TABLES), spec)
     return spec

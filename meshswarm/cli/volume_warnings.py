@@ -9,6 +9,7 @@ from meshswarm.cli.messages import count
 from meshswarm.cli.network_warnings import in_words
 from meshswarm.cli.rows import node_name
 from meshswarm.control.volumes import is_shared, volumes_of
+from meshswarm.errors import Conflict
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.placeholders import differs_by_task
@@ -21,6 +22,28 @@ def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     the change."""
     rows = tuple(specs)
     return [*(warning for spec in rows for warning in _new(view, spec)), *_shared(rows)]
+
+
+def refuse_hidden_data(view: View, specs: Iterable[ServiceSpec]) -> None:
+    """Raise `Conflict` if a volume with data on a node gets options that bind it to no node.
+
+    That node would refuse the options, and the task would start elsewhere without its data.
+    """
+    for spec in specs:
+        present = view.service_named(spec.name)
+        had = _unbound(present.spec) if present else set()
+        for name in sorted(_unbound(spec) - had):
+            if nodes := _nodes_with(view, name, spec.name):
+                raise Conflict(
+                    f"the volume {name} has data on {in_words(nodes)}, and with its new driver or "
+                    f"options {spec.name} would start without that data",
+                    hint="give the new volume another `name`, or remove the old one first: "
+                    "`meshswarm help volumes`",
+                )
+
+
+def _unbound(spec: ServiceSpec) -> set[str]:
+    return {mount.source for mount in spec.task.mounts if mount.source and is_shared(mount)}
 
 
 def _new(view: View, spec: ServiceSpec) -> Iterator[str]:

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.cli.volume_warnings import volume_warnings
-from meshswarm.model.service import Comparison, Constraint, Mode, ServiceSpec
+from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind, ServiceSpec
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RemoveService, RollBackService
 from meshswarm.store.view import View, build_view
@@ -186,3 +186,31 @@ def test_a_database_returns_to_its_data_after_a_renamed_volume_and_after_a_rollb
     assert settled(RollBackService(service_id=service_id)) == home
     settled(RemoveService(service_id=service_id), PutService(spec=database(name="third")))
     assert settled(PutService(spec=database())) == home
+
+
+def deployed_database(file: Path) -> FakeClient:
+    """Return a cluster whose database has run with the volume shop_data on n1."""
+    file.write_text(
+        "name: shop\nservices: {db: {image: db, volumes: ['data:/data']}}\nvolumes: {data: {}}"
+    )
+    view = cluster_of("n1")
+    n1 = view.find_node("n1")
+    n1 = evolve(n1, description=evolve(n1.description, runtimes=(RuntimeKind.DOCKER,)))
+    client = FakeClient(evolve(view, nodes=view.nodes.set(n1.id, n1)))
+    client.on_change = running
+    assert main(["deploy", str(file)], client.connect) == 0
+    return client
+
+
+@pytest.mark.parametrize("command", ["deploy", "plan"])
+def test_a_volume_with_data_does_not_turn_into_one_on_the_network(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], command: str
+) -> None:
+    file = tmp_path / "compose.yml"
+    client = deployed_database(file)
+    file.write_text(file.read_text().replace("data: {}", "data: {driver_opts: {type: nfs}}"))
+    assert main([command, str(file)], client.connect) == 6
+    assert "the volume shop_data has data on n1" in capsys.readouterr().err
+    assert client.view.find_service("shop_db").revision == 1
+    assert main(["volume", "forget", "shop_data", "--node=n1", "--force"], client.connect) == 0
+    assert main(["deploy", "-d", str(file)], client.connect) == 0
