@@ -315,11 +315,12 @@ async def _change(
     import asyncio
 
     from meshswarm.cli.messages import say
+    from meshswarm.cli.progress import TABLES
     from meshswarm.errors import MeshswarmError, WaitTimedOut
     from meshswarm.store.view import Table
 
     tables = (Table.NODES, Table.MEMBERS)
-    view = await client.read(*tables)
+    view = await client.read(*TABLES, Table.MEMBERS)
     commands = [(node_named(view, name), make(view, name)) for name in nodes]
     effects: list[tuple[str, str]] = []
     for _, command in commands:
@@ -329,6 +330,8 @@ async def _change(
             for name, effect in effects:  # these changes go on
                 say(f"{name}: {effect}")
             raise
+    if leaving := [name for name, effect in effects if effect == "leaving"]:
+        _tell_kept(view, leaving)
     if detach:
         return effects
     try:
@@ -349,3 +352,18 @@ async def _change(
             hint="meshswarm cluster status" if settle is not None else "meshswarm node ls",
         ) from None
     return effects
+
+
+def _tell_kept(view: "View", leaving: Sequence[str]) -> None:
+    """Warn of each task whose volumes keep one of these nodes from leaving."""
+    from meshswarm.cli.messages import say
+    from meshswarm.cli.wait_state import slot_name
+    from meshswarm.control.volumes import held_by
+
+    for name in leaving:
+        for task in view.tasks_on(node_named(view, name)):
+            if task.is_live and task.slot and held_by(view, task):
+                say(
+                    f"warning: {name} stays as long as {slot_name(view, task)} has its volumes "
+                    "there: save the data, then give it up with `meshswarm volume forget`"
+                )

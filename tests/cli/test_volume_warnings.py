@@ -8,9 +8,11 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.cli.volume_warnings import volume_warnings
+from meshswarm.model.member import MemberRole
 from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind, ServiceSpec
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RemoveService, RollBackService
+from meshswarm.store.member_commands import ImportMembers, NewMember
 from meshswarm.store.view import View, build_view
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, then
 
@@ -214,3 +216,14 @@ def test_a_volume_with_data_does_not_turn_into_one_on_the_network(
     assert client.view.find_service("shop_db").revision == 1
     assert main(["volume", "forget", "shop_data", "--node=n1", "--force"], client.connect) == 0
     assert main(["deploy", "-d", str(file)], client.connect) == 0
+
+
+def test_a_removal_says_at_once_that_a_volume_keeps_the_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client = deployed_database(tmp_path / "compose.yml")
+    n1 = client.view.find_node("n1")
+    worker = NewMember(id=n1.id, name="n1", role=MemberRole.WORKER, public_key=b"1" * 40)
+    client.view = then(client.view, ImportMembers(members=(worker,)))
+    assert main(["node", "rm", "--force", "--no-wait", "n1"], client.connect) == 0
+    assert "n1 stays as long as shop_db.1 has its volumes there" in capsys.readouterr().err
