@@ -9,7 +9,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.placeholders import partly_filled
 from meshswarm.store.view import View
 
@@ -22,7 +22,7 @@ class Standing(Enum):
 
     SERVING = "serving"
     SILENT = "silent"
-    """The task was healthy, but its node does not answer."""
+    """The task was healthy, but its node or its engine does not answer."""
     STARTING = "starting"
     """The task runs, and its health check has not passed yet."""
     LEAVING = "leaving"
@@ -83,7 +83,10 @@ def standing_of(task: Task, node: Node | None) -> Standing:
         return Standing.LEAVING
     if status.health is Health.STARTING:
         return Standing.STARTING
-    return Standing.SERVING if node is not None and carries_traffic(node) else Standing.SILENT
+    # An engine that shuts down stops its containers, and reports that only when it is back.
+    is_seen = status.reason is not Reason.RUNTIME_UNAVAILABLE
+    is_heard = node is not None and carries_traffic(node)
+    return Standing.SERVING if is_seen and is_heard else Standing.SILENT
 
 
 def carries_traffic(node: Node) -> bool:
@@ -91,6 +94,11 @@ def carries_traffic(node: Node) -> bool:
     if node.state is NodeState.SUSPECT:
         return node.restart_ms > 0
     return node.state is not NodeState.DOWN
+
+
+def open_ports(spec: TaskSpec) -> tuple[Port, ...]:
+    """Return the published ports. As with Docker, a task with only internal networks has none."""
+    return () if spec.networks and all(use.internal for use in spec.networks) else spec.ports
 
 
 def endpoint_of(view: View, task: Task) -> Endpoint | None:
@@ -114,7 +122,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         slot=task.slot,
         standing=standing,
         addresses=task.addresses,
-        ports=spec.ports,
+        ports=open_ports(spec),
         host_ports=_host_ports(text for text in task.status.published if text not in shared),
         node_ports=fixed,
         is_process=spec.runtime is RuntimeKind.PROCESS,

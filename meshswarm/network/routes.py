@@ -17,7 +17,7 @@ from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
-from meshswarm.network.endpoints import Endpoint, endpoint_of
+from meshswarm.network.endpoints import Endpoint, endpoint_of, open_ports
 from meshswarm.store.view import Key, Table, View
 
 STREAM, APPLIED, CONFIRM = "routes", "routes.applied", "routes.confirm"
@@ -153,7 +153,7 @@ def _node_route(node: Node) -> NodeRoute:
 
 def _service_route(service: Service) -> ServiceRoute | None:
     spec, task = service.spec, service.spec.task
-    ports = tuple(port for port in task.ports if port.is_ingress)
+    ports = tuple(port for port in open_ports(task) if port.is_ingress)
     http = served_labels(spec)
     if not (ports or task.networks or http):
         return None

@@ -18,6 +18,7 @@ from meshswarm.network.endpoints import (
     carries_traffic,
     chosen,
     endpoint_of,
+    open_ports,
 )
 from meshswarm.store.view import View
 
@@ -74,6 +75,8 @@ def _report(view: View, endpoint: Endpoint, *, gets_traffic: bool) -> EndpointRe
     reason = _REASONS[endpoint.standing]
     if endpoint.standing is Standing.UNHEALTHY and task.status.health is Health.NOT_READY:
         reason = "the readiness probe fails"
+    if endpoint.standing is Standing.SILENT and _works(view, endpoint.node_id):
+        reason = "the engine does not answer"
     return EndpointReport(
         name=f"{task.service_name}.{task.slot or where}",
         task_id=task.id,
@@ -100,6 +103,8 @@ def virtual_addresses(view: View, service: Service) -> dict[str, str]:
 def traffic_sentences(view: View, service: Service) -> Iterator[str]:
     """Yield where the service is reached, which tasks get that traffic, and why others do not."""
     ways, reports = list(_ways(view, service)), endpoint_reports(view, service.id)
+    if service.spec.task.ports and not open_ports(service.spec.task):
+        yield f"{service.spec.name} publishes no port: add a network that is not `internal`"
     if not reports and (not ways or service.spec.mode.is_job):
         return
     if ways:
@@ -116,7 +121,9 @@ def traffic_sentences(view: View, service: Service) -> Iterator[str]:
 
 def _ways(view: View, service: Service) -> Iterator[str]:
     spec, virtual = service.spec, virtual_addresses(view, service)
-    ports = [f"{one.published}/{one.protocol.value}" for one in spec.task.ports if one.is_ingress]
+    ports = [
+        f"{one.published}/{one.protocol.value}" for one in open_ports(spec.task) if one.is_ingress
+    ]
     if ports:
         yield f"on every node at {_some(ports)}"
     for use in spec.task.networks:

@@ -5,10 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshswarm.ids import TaskId
-from meshswarm.model.network import Port
+from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.node import NodeState
-from meshswarm.model.task import DesiredState, Health, TaskState
+from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from meshswarm.network.endpoints import Standing, chosen, endpoint_of, standing_of
+from meshswarm.network.routes import routes_of
 from meshswarm.network.traffic_report import traffic_changes, traffic_sentences
 from meshswarm.store.view import View
 from tests.support.builders import node, service, task, view
@@ -91,3 +92,22 @@ def test_an_endpoint_has_the_names_by_which_its_container_knows_itself() -> None
     endpoint = endpoint_of(view([N1], [rabbit], [row]), row)
     assert endpoint is not None
     assert {row.name, "0123456789ab", "mq-2.n1"} == set(endpoint.names)
+
+
+def test_a_task_whose_engine_is_away_gets_traffic_only_as_the_last_one() -> None:
+    unseen, other = task(WEB, 1, N1, reason=Reason.RUNTIME_UNAVAILABLE), task(WEB, 2, N2)
+    both = view([N1, N2], [WEB], [unseen, other])
+    assert {other.id} == served(both)
+    assert {unseen.id} == served(view([N1], [WEB], [unseen]))
+    said = list(traffic_sentences(both, WEB))
+    assert "no traffic goes to web.1 on n1: the engine does not answer" in said
+
+
+def test_a_service_with_only_internal_networks_publishes_no_port() -> None:
+    back = NetworkUse(name="back", internal=True)
+    db = service("db", ports=WEB.spec.task.ports, networks=(back,))
+    state = view([N1], [db], [task(db, 1, N1)])
+    routes = routes_of(state)
+    assert [(), ()] == [routes.services[db.id].ports, *(t.ports for t in routes.tasks.values())]
+    said = list(traffic_sentences(state, db))
+    assert ["db publishes no port: add a network that is not `internal`"] == said
