@@ -20,6 +20,7 @@ from meshswarm.cli.output import show
 from meshswarm.cli.progress import TABLES, wait
 from meshswarm.cli.rows import effects
 from meshswarm.cli.task_warnings import warn_of_running, warn_of_volumes
+from meshswarm.cli.volume_changes import refuse_changed_volumes
 from meshswarm.cli.wait_state import Goal
 from meshswarm.client import Client
 from meshswarm.model.node import Availability
@@ -71,6 +72,7 @@ async def _carry_out(
     view = await client.read(*TABLES)
     made = [make(view) for make in commands]  # all of them, before the first is proposed
     wanted = [command for command in made if command is not None]
+    refuse_changed_volumes(view, _services(view, wanted))
     done = [effect for command in wanted for effect in (await client.propose(command)).effects]
     show(options, effects(done))
     warn_of_volumes(view, _services(view, wanted))

@@ -258,13 +258,14 @@ async def _checked(client: "Client", before: "View", loaded: "Loaded") -> "Stack
     from meshswarm.cli.network_specs import specs_of, upgrade_notes
     from meshswarm.cli.progress import TABLES
     from meshswarm.cli.stack_changes import with_kept_replicas
-    from meshswarm.cli.volume_warnings import refuse_hidden_data
+    from meshswarm.cli.volume_changes import changes_held_volumes, refuse_changed_volumes
 
     for note in upgrade_notes(before, specs_of(loaded.spec)):
         say(f"note: {note}")
     spec = with_kept_replicas(before, loaded)
     check_routes(before, spec)
-    refuse_hidden_data(before, spec.services)
+    if changes_held_volumes(before, spec.services, spec.jobs):
+        refuse_changed_volumes(await client.read(*TABLES), spec.services, spec.jobs)
     if needs_check(before, spec):
         refuse_stuck(await client.read(*TABLES), spec)
     return spec

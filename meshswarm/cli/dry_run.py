@@ -10,8 +10,8 @@ from meshswarm.cli.messages import count, say
 from meshswarm.cli.network_changes import refuse_stuck
 from meshswarm.cli.network_specs import specs_of, upgrade_notes
 from meshswarm.cli.stack_changes import project_paths, spec_changes, with_kept_replicas
+from meshswarm.cli.volume_changes import refuse_changed_volumes
 from meshswarm.cli.volume_files import warn_of_kept_files
-from meshswarm.cli.volume_warnings import refuse_hidden_data
 from meshswarm.client import Client
 from meshswarm.compose.files import Content
 from meshswarm.compose.load import Loaded
@@ -61,7 +61,7 @@ async def planned(client: Client, loaded: Loaded) -> Planned:
     effects: tuple[tuple[str, str], ...] = ()
     stack = with_kept_replicas(view, loaded)
     try:
-        refuse_hidden_data(view, stack.services)
+        refuse_changed_volumes(view, stack.services, stack.jobs)
         refuse_stuck(view, stack)
         check_routes(view, stack)
     except (Conflict, Invalid) as error:

@@ -9,7 +9,6 @@ from meshswarm.cli.messages import count
 from meshswarm.cli.network_warnings import in_words
 from meshswarm.cli.rows import node_name
 from meshswarm.control.volumes import is_shared, volumes_of
-from meshswarm.errors import Conflict
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.placeholders import differs_by_task
@@ -24,28 +23,6 @@ def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     return [*(warning for spec in rows for warning in _new(view, spec)), *_shared(rows)]
 
 
-def refuse_hidden_data(view: View, specs: Iterable[ServiceSpec]) -> None:
-    """Raise `Conflict` if a volume with data on a node gets options that bind it to no node.
-
-    That node would refuse the options, and the task would start elsewhere without its data.
-    """
-    for spec in specs:
-        present = view.service_named(spec.name)
-        had = _unbound(present.spec) if present else set()
-        for name in sorted(_unbound(spec) - had):
-            if nodes := _nodes_with(view, name, spec.name):
-                raise Conflict(
-                    f"the volume {name} has data on {in_words(nodes)}, and with its new driver or "
-                    f"options {spec.name} would start without that data",
-                    hint="give the new volume another `name`, or remove the old one first: "
-                    "`meshswarm help volumes`",
-                )
-
-
-def _unbound(spec: ServiceSpec) -> set[str]:
-    return {mount.source for mount in spec.task.mounts if mount.source and is_shared(mount)}
-
-
 def _new(view: View, spec: ServiceSpec) -> Iterator[str]:
     """Yield a sentence for each new volume that takes the place of one with data."""
     present = view.service_named(spec.name)
@@ -57,7 +34,7 @@ def _new(view: View, spec: ServiceSpec) -> Iterator[str]:
         old = before.get(mount.target)
         if old is None or old == mount.source or not _is_new(view, mount, spec.name):
             continue
-        if nodes := _nodes_with(view, old, spec.name):
+        if nodes := nodes_with(view, old, spec.name):
             name = f"the new volume {mount.source}" if mount.source else "a new unnamed volume"
             yield (
                 f"{spec.name} gets {name} at {mount.target}, without the data in {old}, which "
@@ -74,7 +51,7 @@ def _is_new(view: View, mount: Mount, service: str) -> bool:
     return all(name_for(source, service, row.slot) not in places_of(row) for row in rows)
 
 
-def _nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
+def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
     """Return the nodes on which the service has used the volume."""
     rows = (row for row in view.held_volumes.values() if row.service == service)
     places = (places_of(row).get(name_for(volume, service, row.slot)) for row in rows)
