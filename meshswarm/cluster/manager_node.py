@@ -258,12 +258,12 @@ class ManagerNode:
         with self.driver.hub.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
             while True:
                 view, _ = watch.take()
-                self._joining.admit(view)
+                left_s = self._joining.admit(view)
                 conf = self.driver.core.status().conf
                 if self._membership.follow(view.members, conf, _position(view)):
                     self._connect_members()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(BEHIND_S if self._membership.is_behind else None):
+                    async with asyncio.timeout(BEHIND_S if self._membership.is_behind else left_s):
                         await watch.wait()
 
     def learn_managers(self, managers: Iterable[Peer], as_of: tuple[int, int] = (0, 0)) -> None:
