@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from meshswarm.cli.arguments import Nodes, ThisNode
-from meshswarm.cli.options import NoWait, Options, Output, Seconds, Timeout, options_of
+from meshswarm.cli.options import Format, NoWait, Options, Output, Seconds, Timeout, options_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -30,6 +30,9 @@ REACH_S = 5.0
 
 WAIT_S = Seconds(120)
 """How long these commands wait by default."""
+
+COMPLETED = {"to be manager": "promoted", "to be worker": "demoted", "leaving": "removed"}
+"""The word that a table shows for each effect once the change is complete."""
 
 
 def promote(
@@ -118,8 +121,6 @@ def leave(
     import os
 
     from meshswarm.cli.node_home import settings_file
-    from meshswarm.cli.output import show
-    from meshswarm.cli.rows import effects
     from meshswarm.leave_request import ask_to_leave
     from meshswarm.node_start import start_of
     from meshswarm.roster_file import RosterFile
@@ -132,7 +133,7 @@ def leave(
     if options.context is None and not _has_context():
         start_of(settings, RosterFile(settings.node.data_dir).load())  # refuse a removed node
         ask_to_leave(settings.node.data_dir, own.name, timeout, wait=not detach)
-        show(options, effects([(own.name, "leaving")]))
+        _show(options, [(own.name, "leaving")], is_complete=not detach)
         return
     _carry_out(
         options,
@@ -290,8 +291,6 @@ def _carry_out(
     """
     from meshswarm.cli.connection import ask
     from meshswarm.cli.known_managers import doubt_managers
-    from meshswarm.cli.output import show
-    from meshswarm.cli.rows import effects
 
     async def work(client: "Client") -> list[tuple[str, str]]:
         if check is not None:
@@ -300,6 +299,16 @@ def _carry_out(
 
     done = ask(options, work)
     doubt_managers()
+    _show(options, done, is_complete=not detach)
+
+
+def _show(options: Options, done: Sequence[tuple[str, str]], *, is_complete: bool) -> None:
+    """Print the effects. Programs get the store's words, whether or not the command waited."""
+    from meshswarm.cli.output import show
+    from meshswarm.cli.rows import effects
+
+    if is_complete and options.format in (Format.TABLE, Format.WIDE):
+        done = [(name, COMPLETED.get(effect, effect)) for name, effect in done]
     show(options, effects(done))
 
 

@@ -39,7 +39,7 @@ def services(view: View, stack: str | None = None) -> Listing:
         columns=(
             Column("NAME", "name", is_kept=True),
             Column("MODE", "mode"),
-            Column("RUNNING", _running, is_kept=True),
+            Column("RUNNING", running_text, is_kept=True),
             Column("HEALTHY", "healthy"),
             Column("RUNTIME", "runtime", is_wide=True),
             Column("IMAGE", "image"),
@@ -53,7 +53,7 @@ def services(view: View, stack: str | None = None) -> Listing:
     )
 
 
-def _running(row: Row) -> str:
+def running_text(row: Row) -> str:
     """Return `running/desired`, with the phase of a rollout or the completed tasks of a job."""
     if row["run_phase"] is None:
         phase = row["rollout_phase"]

@@ -153,7 +153,7 @@ async def _live(client: "Client", interval_s: float, sort: str) -> None:
 async def _read(client: "Client") -> "View":
     from meshswarm.store.view import Table
 
-    return await client.read(Table.NODES, Table.SERVICES, Table.TASKS)
+    return await client.read(Table.NODES, Table.SERVICES, Table.TASKS, Table.RUNS)
 
 
 async def measured_twice(

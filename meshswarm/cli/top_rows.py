@@ -11,7 +11,7 @@ from attrs import frozen
 from meshswarm.answers import NodeStats
 from meshswarm.cli.cluster_status import size
 from meshswarm.cli.output import Column, Listing, Row
-from meshswarm.cli.rows import node_name
+from meshswarm.cli.rows import node_name, running_text, service_row
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task
@@ -52,7 +52,7 @@ def usage(view: View, before: Measures, after: Measures, sort: str = "cpu") -> U
     ]
     return Usage(
         nodes=Listing(columns=NODE_COLUMNS, rows=nodes),
-        services=Listing(columns=SERVICE_COLUMNS, rows=_sorted(services, sort)),
+        services=Listing(columns=_service_columns(view), rows=_sorted(services, sort)),
         tasks=Listing(columns=TASK_COLUMNS, rows=_sorted(tasks, sort), id_key="id"),
     )
 
@@ -80,12 +80,6 @@ NODE_COLUMNS = (
     Column("MEMORY", _of_total, is_kept=True),
     Column("TASKS", "tasks"),
 )
-SERVICE_COLUMNS = (
-    Column("SERVICE", "name", is_kept=True),
-    Column("RUNNING", lambda row: f"{row['running']}/{row['desired']}"),
-    Column("CPU", _percent, is_kept=True),
-    Column("MEMORY", _memory, is_kept=True),
-)
 TASK_COLUMNS = (
     Column("TASK", "name", is_kept=True),
     Column("NODE", "node", is_kept=True),
@@ -95,6 +89,20 @@ TASK_COLUMNS = (
     Column("PIDS", "pids"),
     Column("ID", "id"),
 )
+
+
+def _service_columns(view: View) -> tuple[Column, ...]:
+    """Return the columns of services. Tasks are counted as in `service ls`."""
+
+    def running(row: Row) -> str:
+        return running_text(service_row(view, view.find_service(str(row["name"]))))
+
+    return (
+        Column("SERVICE", "name", is_kept=True),
+        Column("RUNNING", running),
+        Column("CPU", _percent, is_kept=True),
+        Column("MEMORY", _memory, is_kept=True),
+    )
 
 
 def _sorted(rows: list[Row], sort: str) -> list[Row]:

@@ -173,3 +173,13 @@ async def test_q_ends_it_and_the_terminal_is_as_it_was() -> None:
     finally:
         os.close(ours)
         os.close(theirs)
+
+
+def test_completed_tasks_are_not_shown_as_missing() -> None:
+    view = with_stack(cluster_of("n1"), stack("shop", migrate=1, web=2))
+    view = with_task(view, "shop_migrate", 1, "n1", TaskState.COMPLETE)
+    view = with_task(view, "shop_web", 1, "n1", TaskState.COMPLETE)
+    view = with_task(view, "shop_web", 2, "n1", TaskState.RUNNING)
+    services = usage(view, {}, {}, "name").services
+    [running] = (column for column in services.columns if column.heading == "RUNNING")
+    assert ["completed", "1/2 (1 completed)"] == [running.text(row) for row in services.rows]
