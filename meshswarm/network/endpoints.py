@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from enum import Enum
+from functools import cached_property
 
 from attrs import Factory, frozen
 
@@ -68,6 +69,12 @@ class Endpoint:
     """The task's own servers for names outside the cluster (Compose `dns`)."""
     names: tuple[str, ...] = ()
     """The names by which the container knows itself. Programs announce these to their peers."""
+
+    @cached_property
+    def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
+        """Return the ports that every node can lead to, by published number and protocol. During a
+        rollout from `mode: host`, the earlier tasks have such ports too."""
+        return {(one.published, one.protocol): one for one in self.ports if one.can_be_ingress}
 
 
 def standing_of(task: Task, node: Node | None) -> Standing:

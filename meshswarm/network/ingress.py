@@ -6,7 +6,7 @@ from attrs import frozen
 
 from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import node_address
-from meshswarm.model.network import Port, Protocol
+from meshswarm.model.network import Protocol
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Forward
@@ -75,7 +75,7 @@ def _rank(outlook: Outlook, service_id: ServiceId) -> tuple[bool, bool, int, str
 
 def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: bool) -> Ingress:
     me, (number, protocol) = outlook.me, key
-    endpoints = [one for one in outlook.endpoints.get(service_id, ()) if _port_of(one, key)]
+    endpoints = [one for one in outlook.endpoints.get(service_id, ()) if key in one.ingress_ports]
     best = chosen(endpoints)
     near = [one for one in best if one.node_id == me.id]
     far = [one for one in best if one.node_id != me.id]
@@ -98,18 +98,10 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
     )
 
 
-def _port_of(endpoint: Endpoint, key: PortKey) -> Port | None:
-    """Return the task's port with this published number. During a rollout from `mode: host`, the
-    earlier tasks have one too."""
-    ports = (one for one in endpoint.ports if (one.published, one.protocol) == key)
-    return next((one for one in ports if one.can_be_ingress), None)
-
-
 def _here(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey, host: str) -> Iterator[Target]:
     """Yield where these tasks of this node listen. `host` is an address of the node."""
     for one in tasks:
-        port = _port_of(one, key)
-        assert port is not None
+        port = one.ingress_ports[key]
         host_port = one.host_ports.get(port.inside)
         if host_port and (one.is_process or not outlook.me.number):
             yield host, host_port
@@ -121,8 +113,8 @@ def _elsewhere(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey) -> Ite
     """Yield where these tasks of other nodes are reached: a node once for each of its tasks."""
     me = outlook.me
     for one in tasks:
-        node, port = outlook.routes.nodes.get(one.node_id), _port_of(one, key)
-        if node is None or port is None or (node.wire.is_loopback and not me.wire.is_loopback):
+        node, port = outlook.routes.nodes.get(one.node_id), one.ingress_ports[key]
+        if node is None or (node.wire.is_loopback and not me.wire.is_loopback):
             continue
         if node.id in outlook.peers:
             yield node_address(me.wire.pool, node.number), port.published

@@ -118,19 +118,23 @@ def _is_unserved(ingress: Ingress) -> bool:
 
 
 def _ports(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources) -> Iterator[str]:
-    """Yield the chains of each port, and the maps that lead to them."""
+    """Yield the chains of each port, and the maps that lead to them.
+
+    Ports with equal rules share a chain: a thousand chains take a second to load.
+    """
     pool = outlook.me.wire.pool
     own = node_address(pool, outlook.me.number)
     maps: dict[str, list[str]] = {"called": [], "passed": []}
+    names: dict[tuple[str, ...], str] = {}
     for one in ingresses:
         chains = {"passed": _spread(one, one.arriving, own, sources)}
         if one.targets != ((own, one.port),):  # else a process listens on the port itself
             spread = _spread(one, one.targets, own, sources)
             chains["called"] = [_ADMIT, *_neighbours(pool, one), *spread]
         for kind, rules in chains.items():
-            name = f"{kind}_{one.protocol.value}_{one.port}"
+            name = names.setdefault(tuple(rules), f"{kind}_{one.protocol.value}_{one.port}")
             maps[kind].append(f"{one.protocol.value} . {one.port} : goto {name}")
-            yield _chain(name, *rules)
+    yield from (_chain(name, *rules) for rules, name in names.items())
     for kind, elements in maps.items():
         yield _set(kind, "inet_proto . inet_service : verdict", elements)
 
@@ -156,7 +160,10 @@ def _spread(ingress: Ingress, targets: Sequence[Target], own: str, sources: Sour
     """
 
     def rule(host: str) -> str:
-        pairs = [f"{host if address == own else address} . {port}" for address, port in targets]
+        ends = [(host if address == own else address, port) for address, port in targets]
+        if all(port == ingress.port for _, port in ends):
+            return f"dnat to {_one_of([address for address, _ in ends])}"
+        pairs = [f"{address} . {port}" for address, port in ends]
         return f"meta l4proto {ingress.protocol.value} dnat ip to {_one_of(pairs)}"
 
     if ingress.protocol is Protocol.UDP and any(address == own for address, _ in targets):

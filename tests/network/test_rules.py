@@ -4,6 +4,7 @@ import re
 from contextlib import closing
 
 import pytest
+from attrs import evolve
 from hypothesis import given, settings
 
 from meshswarm.agent.network.nftables import Nftables
@@ -12,7 +13,7 @@ from meshswarm.network import devices, rules
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import overlap, sources_of
 from meshswarm.network.ingress import ingresses_of
-from tests.support.outlooks import NET, node, outlook, outlooks, task
+from tests.support.outlooks import HTTP, NET, node, outlook, outlooks, service, task
 
 ROUTES = [
     {"dst": "default", "dev": "eth0"},
@@ -91,3 +92,12 @@ def test_the_kernel_refuses_a_port_only_while_no_task_can_answer():
     assert is_refused(task(1, 1, Standing.UNHEALTHY))
     assert not is_refused(task(1, 1))
     assert not is_refused(task(1, 2, host_ports={"80/tcp": 40_000}))
+
+
+def test_a_range_of_ports_needs_no_more_rules_than_one_port():
+    def count(numbers):
+        ports = tuple(evolve(HTTP, target=number, published=number) for number in numbers)
+        seen = outlook(task(1, 1, ports=ports), services=[service("web", ports=ports)])
+        return texts(seen)[0].count("\n")
+
+    assert count([5_000]) == count(range(5_000, 5_100))
