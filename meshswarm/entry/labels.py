@@ -59,6 +59,8 @@ class Router:
     rule: Rule
     schemes: tuple[str, ...]
     priority: int
+    written_priority: int
+    """The priority that a label sets, or 0."""
     middlewares: tuple[str, ...]
     balancer: str
     certificates: frozenset[str]
@@ -193,17 +195,25 @@ def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Rout
     schemes = {_scheme(point) for point in listed(_text(options, "entrypoints"))}
     if str(tls).lower() != "false":
         schemes = {"https"}
-    # As in Traefik, the longer rule wins. A host name wins over a wildcard of the same length.
-    usual = len(written) - any(map(is_wildcard, rule.hosts))
+    priority = _number(options, "priority", 0, -MAX_PRIORITY, MAX_PRIORITY)
     return Router(
         name=name,
         rule=rule,
         schemes=tuple(sorted(schemes)) or ("http",),
-        priority=_number(options, "priority", 0, -MAX_PRIORITY, MAX_PRIORITY) or usual,
+        priority=priority or _usual_priority(written, rule),
+        written_priority=priority,
         middlewares=listed(_text(options, "middlewares")),
         balancer=_text(options, "service", next(iter(balancers), "")).lower(),
         certificates=_certificates(tls, rule) if isinstance(tls, dict) else frozenset(),
     )
+
+
+def _usual_priority(written: str, rule: Rule) -> int:
+    """Return the rule's length, as Traefik does, but let a host name win over a wildcard."""
+    wildcards = [f"Host(`{host}`)" for host in rule.hosts if is_wildcard(host)]
+    if wildcards and rule.cases == {f"Host(`{host}`)" for host in rule.hosts}:
+        return min(map(len, wildcards)) - 1
+    return len(written) - bool(wildcards)
 
 
 def _scheme(point: str) -> str:

@@ -105,7 +105,11 @@ class _Joining:
             middlewares=tuple(self._find(source, _MIDDLEWARE, one) for one in router.middlewares),
             balancer=self._find(source, _BALANCER, router.balancer),
         )
-        keys = [(scheme, router.rule.text, router.priority) for scheme in router.schemes]
+        keys = [
+            (scheme, case, router.written_priority)
+            for scheme in router.schemes
+            for case in sorted(router.rule.cases)
+        ]
         for key in keys:
             if (first := self._taken.get(key, source)) is not source:
                 raise Invalid(f"{key[1]} is routed by {first.name} already: change one of them")

@@ -6,13 +6,16 @@ Traefik 2 become rules of Traefik 3.
 
 import json
 import re
+from collections.abc import Iterator
+from itertools import chain, islice, product
 
-from attrs import frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import Invalid
 
 MAX_RULE = 8_192
 MAX_DEPTH = 20
+_MAX_CASES = 256
 
 _TOKEN = re.compile(r'`[^`]*`|"(?:[^"\\]|\\.)*"|&&|\|\||[A-Za-z]+|\S')
 _HOST = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
@@ -38,6 +41,8 @@ class Rule:
     """The host names and wildcards that the rule asks for."""
     is_open: bool = True
     """Whether the rule may also match hosts that are not in `hosts`."""
+    cases: frozenset[str] = Factory(lambda self: frozenset({self.text}), takes_self=True)
+    """The alternatives of the rule, multiplied out unless there would be too many."""
 
 
 def parse_rule(text: str) -> Rule:
@@ -88,7 +93,7 @@ class _Reader:
         parts = [self._one(depth)]
         while self._takes("&&"):
             parts.append(self._one(depth))
-        return _joined(" && ", parts, is_open=all(part.is_open for part in parts))
+        return _both(parts)
 
     def _one(self, depth: int) -> Rule:
         if depth > MAX_DEPTH:
@@ -137,7 +142,8 @@ def _matcher(name: str, *values: str) -> Rule:
     if name == "Host":
         host = host_name(values[0])
         pattern = f"HostRegexp(`^[^.]+{re.escape(host[1:])}$`)"
-        return Rule(pattern if is_wildcard(host) else f"Host(`{host}`)", frozenset({host}), False)
+        plain = Rule(f"Host(`{host}`)", frozenset({host}), is_open=False)
+        return evolve(plain, text=pattern) if is_wildcard(host) else plain
     if name in _OF_ONE and _PLACEHOLDER.search(values[0]):
         raise Invalid(
             f"`{values[0]:.60}` has a placeholder of Traefik 2: "
@@ -145,12 +151,24 @@ def _matcher(name: str, *values: str) -> Rule:
         )
     if name == "Query" and "=" in values[0]:
         pairs = (value.partition("=")[::2] for value in values)
-        return _bracketed(_joined(" && ", [_matcher(name, *pair) for pair in pairs], is_open=True))
+        return _bracketed(_both([_matcher(name, *pair) for pair in pairs]))
     return Rule(f"{name}({', '.join(f'`{value}`' for value in values)})")
 
 
 def _either(parts: list[Rule]) -> Rule:
-    return _joined(" || ", parts, is_open=any(part.is_open for part in parts))
+    rule = _joined(" || ", parts, is_open=any(part.is_open for part in parts))
+    return _with_cases(rule, chain.from_iterable(part.cases for part in parts))
+
+
+def _both(parts: list[Rule]) -> Rule:
+    rule = _joined(" && ", parts, is_open=all(part.is_open for part in parts))
+    choices = product(*(part.cases for part in parts))
+    return _with_cases(rule, (" && ".join(sorted(choice)) for choice in choices))
+
+
+def _with_cases(rule: Rule, cases: Iterator[str]) -> Rule:
+    first = list(islice(cases, _MAX_CASES + 1))
+    return rule if len(first) > _MAX_CASES else evolve(rule, cases=frozenset(first))
 
 
 def _joined(operator: str, parts: list[Rule], *, is_open: bool) -> Rule:
@@ -159,4 +177,4 @@ def _joined(operator: str, parts: list[Rule], *, is_open: bool) -> Rule:
 
 
 def _bracketed(rule: Rule) -> Rule:
-    return Rule(f"({rule.text})", rule.hosts, rule.is_open)
+    return evolve(rule, text=f"({rule.text})")

@@ -149,3 +149,29 @@ def test_such_a_client_may_take_free_hosts_keep_its_labels_and_label_for_another
     outside = spec("blog_web", host("shop.test"), networks=(NetworkUse(name="proxy"),))
     for command in (rule("Host(`blog.test`)"), PutService(spec=kept), PutService(spec=outside)):
         check_command(command, "ci", BLOG, VIEW)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "taken"),
+    [
+        ("Host(`a`)", "Host(`b`, `a`)", "Host(`a`)"),
+        ("Host(`a`) || Host(`b`)", "(Host(`a`))", "Host(`a`)"),
+        ("Host(`a`, `b`) && Path(`/x`)", "Path(`/x`) && Host(`a`)", "Host(`a`) && Path(`/x`)"),
+        ("Host(`a`)", "Host(`a`, `b`) && Path(`/x`)", ""),
+        ("Host(`a`)", " && ".join(f"Path(`/{one}`, `/x{one}`)" for one in range(50)), ""),
+    ],
+    ids=["longer", "shorter", "with-path", "shared-by-path", "many-cases"],
+)
+def test_a_list_takes_no_host_from_another_service(old: str, new: str, taken: str) -> None:
+    first = source("shop_web", f"routers.r.rule={old}")
+    said = route([first, source("blog_web", f"routers.r.rule={new}")])[1].problems
+    words = f"router r: {taken} is routed by shop_web already: change one of them"
+    assert ((words,) if taken else ()) == said
+    meant = source("blog_web", f"routers.r.rule={new}", "routers.r.priority=500")
+    assert () == route([first, meant])[1].problems
+
+
+def test_a_host_name_wins_over_a_wildcard_in_a_list() -> None:
+    lines = (host("x.a.test"), "routers.r.rule=Host(`a.test`, `*.a.test`)")
+    name, wildcard = (site_of(labelled(line)).routers[0] for line in lines)
+    assert name.priority > wildcard.priority
