@@ -125,3 +125,18 @@ def test_settings_stay_until_they_are_changed_or_cleared(user: User) -> None:
 def test_a_bad_option_changes_nothing(user: User, option: str) -> None:
     user.enable(option, fails=True)
     assert not user.client.view.http_entries
+
+
+def test_a_constraint_that_no_node_meets_is_refused(user: User) -> None:
+    user.enable()
+    said = user.enable("--constraint=node.labels.edge==true", fails=True)
+    assert "no node meets node.labels.edge==true" in said
+    assert [] == user.listed()["settings"]["constraints"]
+
+
+def test_a_middleware_that_a_route_needs_cannot_be_dropped(user: User) -> None:
+    first, second = (f"--label=traefik.http.middlewares.{one}.compress=true" for one in "ab")
+    user.enable(first)
+    user.deploy(LABELS.replace("]", ", traefik.http.routers.r.middlewares=a]"))
+    assert "shop_web: router r: no label defines" in user.enable(second, fails=True)
+    user.enable(first, second)

@@ -17,10 +17,13 @@ from meshswarm.cli.progress import wait
 from meshswarm.cli.rows import effects
 from meshswarm.cli.wait_state import Goal
 from meshswarm.client import Client
+from meshswarm.control.filters import holds
 from meshswarm.entry.labels import site_of
+from meshswarm.entry.routing import Source, route, sources_of
 from meshswarm.entry.services import attached, labels_of, owner_of, shared_ports, trespasses
 from meshswarm.entry.traefik import START_FILE, service_of, start_file
 from meshswarm.errors import Conflict, Invalid
+from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
 from meshswarm.store.entry_commands import ConfigureEntry
@@ -34,6 +37,7 @@ async def put_entry(
     view = await client.read(*TABLES)
     settings = evolve(_present_settings(view), **changes)
     _check(view, settings)
+    _check_for_outage(view, settings)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
     await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
     commands = [PutService(spec=service_of(settings)), *_attachments(view)]
@@ -89,6 +93,36 @@ def _check(view: View, settings: EntrySettings) -> None:
                 f"{spec.name} publishes port {ports[0]} already",
                 hint="remove that port, or choose others with --http-port and --https-port",
             )
+
+
+def _check_for_outage(view: View, settings: EntrySettings) -> None:
+    """Raise `Invalid` if the settings would leave Traefik no node, or turn routes off."""
+    wanted, nodes = settings.constraints, view.nodes.values()
+    if wanted and not any(all(holds(one, node) for one in wanted) for node in nodes):
+        raise Invalid(
+            f"no node meets {' and '.join(map(str, wanted))}, so Traefik would run nowhere",
+            hint="correct --constraint, or first: meshswarm node update NODE --label-add KEY=VALUE",
+        )
+    before, after = _faults(view, _present_settings(view)), _faults(view, settings)
+    if broken := [
+        f"{name}: {why}"
+        for name, faults in after.items()
+        if len(faults) > len(before.get(name, ()))
+        for why in faults
+    ]:
+        raise Invalid(
+            "these labels would turn routes off; nothing was changed",
+            details=sorted(broken),
+            hint="--label replaces all labels; `meshswarm entry ls -o yaml` shows the present ones",
+        )
+
+
+def _faults(view: View, settings: EntrySettings) -> dict[str, tuple[str, ...]]:
+    """Return the problems that each service would have with the labels of these settings."""
+    sources = sources_of(one for one in view.services.values() if one.spec.name != ENTRY)
+    if labelled := labels_of(service_of(settings)):
+        sources.append(Source(id=ServiceId(ENTRY), name=ENTRY, stack=None, labelled=labelled))
+    return {part.source.name: part.problems for part in route(sources)}
 
 
 def _config(settings: EntrySettings) -> bytes:
