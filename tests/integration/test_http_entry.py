@@ -111,3 +111,9 @@ def test_certificates_are_ordered_once_and_renewed_by_the_next_leader(world: Wor
     assert "There are now 2 accounts" not in pebble.log.read_text()
     on_disk = (path for path in dev.directory.rglob("*") if path.is_file())
     assert [] == [path for path in on_disk if b"PRIVATE KEY" in path.read_bytes()]
+
+
+def test_settings_with_which_traefik_does_not_start_are_not_kept(world: World) -> None:
+    done = world.dev.try_("entry", "enable", "--argument=--acceslog", timeout_s=PATIENCE_S)
+    assert "was rolled back" in done.stderr
+    assert [] == world.dev.rows("entry", "ls")["settings"]["arguments"]

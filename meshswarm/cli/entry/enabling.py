@@ -22,11 +22,12 @@ from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import Source, route, sources_of
 from meshswarm.entry.services import attached, labels_of, owner_of, shared_ports, trespasses
 from meshswarm.entry.traefik import START_FILE, service_of, start_file
-from meshswarm.errors import Conflict, Invalid
+from meshswarm.errors import Conflict, Invalid, RolledBack
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
 from meshswarm.store.entry_commands import ConfigureEntry
+from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import View
 
 
@@ -47,13 +48,31 @@ async def put_entry(
     if detach:
         return
     specs = {command.spec.name: command.spec.task for command in commands}
-    await wait(client, options, Goal(whole=frozenset(specs), specs=specs), timeout_s)
+    try:
+        await wait(client, options, Goal(whole=frozenset(specs), specs=specs), timeout_s)
+    except RolledBack:
+        await _restore(client, _present_settings(view), settings)
+        raise
     for problem in await problems_after(client, {ENTRY, *view.service_ids}):
         say(f"warning: {problem}")
     say(
         f"every node answers on ports {settings.http_port} and {settings.https_port}; "
         "`meshswarm entry ls` shows the addresses for DNS"
     )
+
+
+async def _restore(client: Client, former: EntrySettings, failed: EntrySettings) -> None:
+    """Store the former settings again if Traefik was rolled back to them. Otherwise each later
+    change would repeat the failed one."""
+    view = await client.read(*TABLES)
+    service, spec = view.service_named(ENTRY), service_of(former)
+    if service is None or _present_settings(view) != failed:
+        return
+    if spec.task != service_of(failed).task and is_as_asked(spec.task, service.spec.task):
+        await client.propose(ConfigureEntry(settings=former))
+        await client.propose(PutConfig(name=ENTRY, data=_config(former)))
+        await client.propose(PutService(spec=spec))
+        say("the entry has its former settings again")
 
 
 def removal(view: View) -> RemoveService | None:
