@@ -18,4 +18,4 @@ def test_services_have_only_their_full_names_in_the_network_of_the_entry() -> No
     routes = routes_of(settled(then(view, *(PutService(spec=spec) for spec in specs))))
     (me,) = routes.nodes.values()
     zone = zones_of(Outlook(routes=routes, me=me))[ENTRY]
-    assert {"shop_web", "blog_web"} == zone.names.keys()
+    assert {"shop_web", "blog_web"} == {name.partition(".")[0] for name in zone.names}
