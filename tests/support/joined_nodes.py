@@ -36,11 +36,15 @@ class JoinedNodes:
     def config(self, name: str) -> Path:
         return self.directory / name / "node.toml"
 
+    def new_address(self, name: str) -> str:
+        """Return the address on which a new node is to listen."""
+        return f"127.0.0.1:{free_port()}"
+
     def place(self, name: str) -> list[str]:
         """Return the options that name the places of a new node."""
         return [
             f"--name={name}",
-            f"--address=127.0.0.1:{free_port()}",
+            f"--address={self.new_address(name)}",
             "--runtime=process",
             f"--config={self.config(name)}",
             f"--data-dir={self.directory / name / 'data'}",
