@@ -4,6 +4,7 @@ from attrs import evolve
 
 from meshswarm.agent.task_record import Held, TaskRecord
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
+from meshswarm.network.endpoints import open_ports
 
 MAX_MESSAGE = 1_000
 """How many characters a status message has at most; a longer one is cut."""
@@ -29,7 +30,7 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
 
 def _published(record: TaskRecord, held: Held) -> tuple[str, ...]:
     """Return the ports that every node publishes for the task, then those of its runtime."""
-    ports = record.assignment.spec.ports if record.assignment else ()
+    ports = open_ports(record.assignment.spec) if record.assignment else ()
     shared = (port.shown for port in ports if port.is_ingress)
     return tuple(dict.fromkeys((*shared, *held.published)))
 

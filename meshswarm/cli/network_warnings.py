@@ -17,6 +17,7 @@ from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
+from meshswarm.network.endpoints import open_ports
 from meshswarm.store.view import View
 
 MOST_NODES = 5
@@ -122,10 +123,15 @@ def node_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
 
 def port_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     """Return a warning for each other service that needs a port of one of these services, if one of
-    the two wants that port on every node. Two jobs take turns."""
+    the two wants that port on every node. Two jobs take turns. Also warn of closed ports."""
     found: dict[frozenset[str], str] = {}
     others = [(one.spec, needed_ports(one.spec.task)) for one in view.sorted_services()]
     for spec in specs:
+        if spec.task.ports and not open_ports(spec.task):
+            found[frozenset([spec.name])] = (
+                f"{spec.name} publishes no port, since all its networks are `internal`: "
+                "add another one"
+            )
         needed = needed_ports(spec.task)
         for other, taken in others if needed else ():
             both = needed & taken

@@ -103,8 +103,6 @@ def virtual_addresses(view: View, service: Service) -> dict[str, str]:
 def traffic_sentences(view: View, service: Service) -> Iterator[str]:
     """Yield where the service is reached, which tasks get that traffic, and why others do not."""
     ways, reports = list(_ways(view, service)), endpoint_reports(view, service.id)
-    if service.spec.task.ports and not open_ports(service.spec.task):
-        yield f"{service.spec.name} publishes no port: add a network that is not `internal`"
     if not reports and (not ways or service.spec.mode.is_job):
         return
     if ways:

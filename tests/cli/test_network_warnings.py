@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.cli.carry_out import warn_of_names
 from meshswarm.cli.main import main
-from meshswarm.cli.network_warnings import far_apart
+from meshswarm.cli.network_warnings import far_apart, port_warnings
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.placement import Affinity, Placement
@@ -121,3 +121,10 @@ def test_scaling_that_takes_a_name_away_is_told(
     [warning] = [line for line in capsys.readouterr().err.splitlines() if "warning" in line]
     assert "shop_web on n" in warning
     assert "cannot reach api on n" in warning
+
+
+def test_ports_in_internal_networks_get_a_warning() -> None:
+    db, back = service("db", 1), NetworkUse(name="back", internal=True)
+    task = evolve(db.task, networks=(back,), ports=(Port(target=80, published=80),))
+    said = port_warnings(cluster_of("n1"), [evolve(db, task=task)])
+    assert ["db publishes no port, since all its networks are `internal`: add another one"] == said

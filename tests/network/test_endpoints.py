@@ -109,5 +109,4 @@ def test_a_service_with_only_internal_networks_publishes_no_port() -> None:
     state = view([N1], [db], [task(db, 1, N1)])
     routes = routes_of(state)
     assert [(), ()] == [routes.services[db.id].ports, *(t.ports for t in routes.tasks.values())]
-    said = list(traffic_sentences(state, db))
-    assert ["db publishes no port: add a network that is not `internal`"] == said
+    assert [] == list(traffic_sentences(state, db))
