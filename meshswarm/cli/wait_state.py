@@ -109,6 +109,8 @@ class SlotProgress:
         state = self.state
         if state == OUTDATED and self.task is not None:
             verb = "runs" if self.task.is_live else "ran"
+            if self.task.status.state is TaskState.REJECTED:
+                verb = "could not start"
             state = f"{verb} revision {self.task.revision}"
         times = f" {self.failures} times" if self.failures > 1 else ""
         where = f" on {self.node}" if self.node else ""
