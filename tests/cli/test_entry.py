@@ -140,3 +140,13 @@ def test_a_middleware_that_a_route_needs_cannot_be_dropped(user: User) -> None:
     user.deploy(LABELS.replace("]", ", traefik.http.routers.r.middlewares=a]"))
     assert "shop_web: router r: no label defines" in user.enable(second, fails=True)
     user.enable(first, second)
+
+
+def test_a_filter_narrows_the_tables_that_have_its_key(user: User) -> None:
+    user.enable()
+    routed = "{0}: {{image: x, x-meshswarm: {{http: {{host: {0}.test}}}}}}"
+    user.deploy(", ".join(map(routed.format, "ab")))
+    nodes = user.listed()["nodes"]
+    user.run("entry", "ls", "-o", "json", "--filter", "hosts=b.test")
+    found = json.loads(user.out)
+    assert (["shop_b"], nodes) == ([row["service"] for row in found["routes"]], found["nodes"])

@@ -4,10 +4,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshswarm.cli.options import WAIT_S, Detach, Format, Output, Timeout, options_of
+from meshswarm.cli.listing import Filters, Watch, parse_filters
+from meshswarm.cli.options import WAIT_S, Detach, Format, Options, Output, Timeout, options_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
+
+LOOK_S = 1.0
+"""The time between two looks of `--watch`. Entries report their state outside the log."""
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -121,26 +125,45 @@ def enable(
 
 
 @app.command("ls")
-def ls(ctx: typer.Context, output: Output = None) -> None:
+def ls(
+    ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
+) -> None:
     """List the addresses for DNS, the routes and the certificates.
 
     Each row says what does not work. `-o yaml` also prints the settings, and `-o name` prints only
-    the addresses at which Traefik runs.
+    the addresses at which Traefik runs. A filter applies to the tables that have its key.
 
     Example: `meshswarm entry ls`
     """
+    import asyncio
+
     from meshswarm.cli.connection import ask
     from meshswarm.cli.entry import overview
-    from meshswarm.cli.entry.deploying import NOT_ENABLED, statuses_of
+    from meshswarm.cli.entry.deploying import statuses_of
+
+    options, chosen = options_of(ctx, output), parse_filters(filters)
+
+    async def work(client: "Client") -> None:
+        shown = None
+        while True:
+            view = await client.read(*overview.TABLES)
+            whole = overview.document(view, await statuses_of(client, view), overview.now_ms())
+            if (document := overview.narrowed(whole, chosen)) != shown:
+                _show(options, shown := document)
+            if not watch:
+                return
+            print(end="", flush=True)
+            await asyncio.sleep(LOOK_S)
+
+    ask(options, work)
+
+
+def _show(options: Options, document: dict[str, Any]) -> None:
+    from meshswarm.cli.entry import overview
+    from meshswarm.cli.entry.deploying import NOT_ENABLED
     from meshswarm.cli.messages import say
     from meshswarm.cli.output import show, show_document
 
-    async def work(client: "Client") -> dict[str, Any]:
-        view = await client.read(*overview.TABLES)
-        return overview.document(view, await statuses_of(client, view), overview.now_ms())
-
-    options = options_of(ctx, output)
-    document = ask(options, work)
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, document)
     elif options.format is Format.NAME:

@@ -1,12 +1,14 @@
 """Make the rows of `meshswarm entry ls`."""
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+import typer
 from attrs import asdict
 
 from meshswarm.cli.entry.deploying import left_outside, reported
+from meshswarm.cli.listing import Filter
 from meshswarm.cli.output import Column, Listing, Row
 from meshswarm.cli.rows import instant
 from meshswarm.entry import orders
@@ -85,6 +87,19 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
         "problems": list(_problems(view, parts, statuses)),
         "settings": _plain(settings) if entry else None,
     }
+
+
+def narrowed(whole: Mapping[str, Any], filters: Sequence[Filter]) -> dict[str, Any]:
+    """Return the document without the rows that have a filter's key and do not pass it."""
+    known = {key for table in _COLUMNS for row in whole[table] for key in row}
+    if known and (unknown := [one.key for one in filters if one.key not in known]):
+        message = f"rows have no {unknown[0]!r}; they have {', '.join(sorted(known))}"
+        raise typer.BadParameter(message, param_hint="--filter")
+
+    def passes(row: Row) -> bool:
+        return all(one.holds(row) for one in filters if one.key in row)
+
+    return {**whole, **{table: list(filter(passes, whole[table])) for table in _COLUMNS}}
 
 
 def listings(whole: Mapping[str, Any]) -> list[Listing]:
