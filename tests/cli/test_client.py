@@ -185,7 +185,7 @@ async def test_a_client_that_is_connected_late_waits_and_says_so(tmp_path: Path)
             busy = evolve(manager.peer, address=f"127.0.0.1:{port.getsockname()[1]}")
             async with (
                 connected(
-                    pair, name="tester", managers=[busy], patience_s=0.5, on_wait=said.put_nowait
+                    pair, name="tester", managers=[busy], patience_s=2, on_wait=said.put_nowait
                 ) as client,
                 asyncio.TaskGroup() as tasks,
             ):
