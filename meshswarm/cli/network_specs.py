@@ -33,10 +33,11 @@ def fitted_stack(view: View, stack: StackSpec) -> StackSpec:
 def fitted(view: View, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec as this cluster can run it.
 
-    An external network that is encrypted is marked so, since the scheduler sees only the spec.
+    An external network that is encrypted or internal is marked so, since placement and published
+    ports follow from the spec alone.
     While a manager runs release 0.1, ports and names work as they do there.
     """
-    networks = tuple(_with_encryption(view, use) for use in spec.task.networks)
+    networks = tuple(_as_defined(view, use) for use in spec.task.networks)
     spec = evolve(spec, task=evolve(spec.task, networks=networks))
     return spec if earlier_manager(view) is None else _as_in_first_release(spec)
 
@@ -60,11 +61,12 @@ def _as_in_first_release(spec: ServiceSpec) -> ServiceSpec:
     return evolve(spec, endpoint_mode=EndpointMode.VIP, task=evolve(task, ports=ports))
 
 
-def _with_encryption(view: View, use: NetworkUse) -> NetworkUse:
+def _as_defined(view: View, use: NetworkUse) -> NetworkUse:
     row = view.networks.get(use.name)
     if not use.external or row is None:
         return use
-    return evolve(use, driver_options={ENCRYPTED: "true"} if row.encrypted else {})
+    options = {ENCRYPTED: "true"} if row.encrypted else {}
+    return evolve(use, driver_options=options, internal=row.internal)
 
 
 def as_known(view: View, before: ServiceSpec, after: ServiceSpec) -> ServiceSpec:
