@@ -9,10 +9,10 @@ from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
-from meshswarm.model.addresses import mac_of, node_address, subnet_of
+from meshswarm.model.addresses import NODES, mac_of, node_address, subnet_of
 from meshswarm.model.entry import CHALLENGE_PORT
 from meshswarm.model.network import Protocol
-from meshswarm.network.devices import BRIDGE, MARK, MARK_MASK, VXLAN_PORT, WIRE, tunnel_of
+from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
 from meshswarm.network.host_routes import Sources
 from meshswarm.network.ingress import Ingress, Target
@@ -30,7 +30,9 @@ HOST_PORTS = (DNS_PORT, CHALLENGE_PORT)
 _BEFORE_ENGINE = -110
 """The priority of our NAT chains. The engine's have -100."""
 
-_OURS = f"ct mark and {MARK_MASK:#x} == {MARK:#x}"
+_PASSED = f"ct mark {MARK + NODES[0]:#x}-{MARK + NODES[-1]:#x}"
+"""Matches the connections that another node has passed on."""
+
 _ADMIT = f"ct mark set {MARK:#x} meta mark set {MARK:#x}"
 """Marks a connection, so that the host's firewall lets it pass."""
 
@@ -86,6 +88,7 @@ def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources 
         *_translation(),
         *_return_path(),
         *_guards(outlook),
+        *_untracked(),
     )
 
 
@@ -198,7 +201,7 @@ def _translation() -> Iterator[str]:
 def _return_path() -> Iterator[str]:
     """Yield the chains that send answers back through the node that the client called. That is why
     tasks can see the client's own address."""
-    restore = f"{_OURS} meta mark set ct mark"
+    restore = f"{_PASSED} meta mark set ct mark"
     yield _chain(
         "remember",
         _hook("filter", "prerouting", -150),
@@ -207,7 +210,9 @@ def _return_path() -> Iterator[str]:
     )
     yield _chain("processes_answer", _hook("route", "output", -150), restore)
     # Otherwise the VXLAN packet around an answer would follow the mark too.
-    yield _chain("unmark", _hook("filter", "postrouting", -150), f"{_OURS} meta mark set 0")
+    yield _chain(
+        "unmark", _hook("filter", "postrouting", -150), f'oifname "{WIRE}" meta mark set 0'
+    )
 
 
 def _guards(outlook: Outlook) -> Iterator[str]:
@@ -227,6 +232,7 @@ def _guards(outlook: Outlook) -> Iterator[str]:
     yield _chain(
         "guard_tasks",
         _hook("filter", "forward", -10),
+        "tcp flags & syn == 0 ct state established ip daddr != @lost accept",
         f"{vxlan} ip daddr @hosts drop",
         f"{vxlan} ip daddr {subnet_of(outlook.me.wire.pool, 0)} drop",
         f"{new} ct status & dnat == 0 drop",
@@ -234,6 +240,14 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         f'iifname "{WIRE}" {fit}',
         f'oifname "{WIRE}" {fit}',
     )
+
+
+def _untracked() -> Iterator[str]:
+    """Yield the chains that keep VXLAN packets out of the kernel's table of connections. Each
+    connection of a task would take two more places in it."""
+    vxlan = f"udp dport {VXLAN_PORT}"
+    yield _chain("unwrap", _hook("filter", "prerouting", -300), f"{vxlan} ip saddr @plain notrack")
+    yield _chain("wrap", _hook("filter", "output", -300), f"{vxlan} ip daddr @plain notrack")
 
 
 # --- the language of nftables ---------------------------------------------------------------------

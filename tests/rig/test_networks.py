@@ -167,6 +167,15 @@ def test_hosts_reach_published_ports_on_themselves_and_on_each_other(shop):
             assert {"a"} == {ask(one, port)["node"] for one in addresses for port in (APP, PLAIN)}
 
 
+def test_commands_say_who_gets_traffic(shop):
+    address = shop.addresses("web")[0]
+    assert address in shop.run("service", "inspect", "shop_web")
+    assert "traffic" in shop.run("why", "shop_web")
+    assert "gets traffic" in shop.run("events")
+    assert "gets no traffic on b" in shop.run("simulate", "--kill", "b")
+    assert "plain text" in shop.run("node", "ls")
+
+
 # --- changes --------------------------------------------------------------------------------------
 
 

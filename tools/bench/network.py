@@ -1,6 +1,6 @@
 """Published ports beside Docker's own, on two hosts of the rig. Takes root, nginx and wrk.
 
-    python3 tools/run.py bench network [--runs 9] [--seconds 2]
+    python3 tools/run.py bench network [--runs 21] [--seconds 1]
 
 port      requests a second to one nginx, by turns: through Docker's published port, through ours on
           the task's node, and through ours on the other node. With kept and with new connections
@@ -16,18 +16,19 @@ import statistics
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.cli.connection import connect
+from meshswarm.network.rules import TABLE
 from meshswarm.store.commands import ScaleService
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.shop_hosts import Shop
 from tools.bench.lab import PATIENCE_S, all_run, emit, seen, spread
-from tools.rig.fleet import fleet
+from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.traffic import host_programs, load, service
 
 DOCKERS, OURS, WEB = 8000, 8001, 8002
@@ -49,6 +50,7 @@ def nginx(folder: Path) -> dict[str, Any]:
             f"{folder}/nginx.conf:/nginx.conf",
             "/etc/group:/etc/group:ro",
         ],
+        "sysctls": {"net.ipv4.tcp_max_tw_buckets": 0},
         "tmpfs": ["/var/lib/nginx"],
         "ports": [{"published": DOCKERS, "target": 80, "mode": "host"}, f"{OURS}:80"],
         "deploy": {"placement": {"constraints": ["node.hostname == a"]}},
@@ -68,6 +70,8 @@ def rate(url: str, seconds: int, *options: str) -> float:
 def ports(shop: Shop, runs: int, seconds: int) -> None:
     """Measure the three ways by turns, each run beginning with another one."""
     ways = [("docker", "a", DOCKERS), ("same_node", "a", OURS), ("other_node", "b", OURS)]
+    # Neither side keeps closed connections: those of one run would slow down the next.
+    shop.rig.run(CLIENTS, "sh", "-c", "echo 0 > /proc/sys/net/ipv4/tcp_max_tw_buckets")
     for case, options in (("kept", ()), ("new", ("-H", "Connection: close"))):
         rates: dict[str, list[float]] = {name: [] for name, _, _ in ways}
         for run in range(runs):
@@ -83,14 +87,16 @@ def ports(shop: Shop, runs: int, seconds: int) -> None:
 
 
 async def changes(shop: Shop, runs: int) -> None:
-    """Scale `web` from two tasks to one, and look at the rules of host `b` until they say so."""
+    """Scale `web` from three tasks to two, and look at the rules of host `b` until they say so."""
     with shop.rig.entered("b"):
         nftables = Nftables()
 
     async def has_targets(count: int) -> None:
-        chain = f"list chain ip meshswarm called_tcp_{WEB}"
         async with asyncio.timeout(PATIENCE_S):
-            while f"mod {count} " not in nftables.run(chain):  # noqa: ASYNC110 -- the kernel's state
+            while True:
+                with suppress(OSError):  # the table was replaced while it was listed
+                    if f"mod {count} " in nftables.run(f"list table {TABLE}"):
+                        return
                 await asyncio.sleep(0.002)
 
     lasted_ms = []
@@ -98,12 +104,12 @@ async def changes(shop: Shop, runs: int) -> None:
         async with connect(shop.hosts.context) as client:
             web = (await client.read()).find_service("shop_web").id
             for _ in range(runs):
-                await has_targets(2)
+                await has_targets(3)
                 began = time.perf_counter()
-                await client.propose(ScaleService(service_id=web, replicas=1))
-                await has_targets(1)
-                lasted_ms.append(1_000 * (time.perf_counter() - began))
                 await client.propose(ScaleService(service_id=web, replicas=2))
+                await has_targets(2)
+                lasted_ms.append(1_000 * (time.perf_counter() - began))
+                await client.propose(ScaleService(service_id=web, replicas=3))
                 await seen(client, lambda view: all_run(view, "shop_web"))
     emit("network", "change", **spread(lasted_ms, "ms"))
 
@@ -122,15 +128,15 @@ def rollout(shop: Shop) -> None:
 def main() -> None:
     """Raise the hosts and measure."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=9)
-    parser.add_argument("--seconds", type=int, default=2)
+    parser.add_argument("--runs", type=int, default=21)
+    parser.add_argument("--seconds", type=int, default=1)
     options = parser.parse_args()
     if not all(map(shutil.which, ("nginx", "wrk", "conntrack"))):
         sys.exit("error: programs are missing\nhint: apt-get install nginx wrk conntrack")
     with fleet("a", "b") as hosts:
         shop = Shop(hosts)
         eventually(lambda: shop.dev.try_("node", "ls").stdout.count("ready") == 2)
-        web = service(on="== a", replicas=2, ports=[f"{WEB}:80"])
+        web = service(on="== a", replicas=3, ports=[f"{WEB}:80"])
         shop.deploy({"nginx": nginx(hosts.folder), "web": web})
         ports(shop, options.runs, options.seconds)
         asyncio.run(changes(shop, options.runs))
