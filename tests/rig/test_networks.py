@@ -61,6 +61,8 @@ def stack():
             "plain": service(on="== a", is_process=True, ports=[f"{PLAIN}:80", f"{PLAIN}:80/udp"]),
         }
         services["each"]["deploy"]["endpoint_mode"] = "dnsrr"
+        idle = service(replicas=0, networks={"back": {"aliases": ["many"]}})
+        services |= {f"idle{number}": idle for number in range(60)}
         shop = Shop(hosts)
         shop.deploy(services, networks={"back": {"internal": True}})
         yield shop
@@ -105,6 +107,10 @@ def test_all_names_of_a_service_are_known_on_another_host(shop):
         "nobody": {"error": "gaierror"},
     }
     assert expected == {name: shop.ask("a", APP, f"resolve {name}") for name in expected}
+
+
+def test_an_answer_too_large_for_udp_comes_whole(shop):
+    assert 60 == len(shop.ask("a", APP, "resolve many"))
 
 
 def test_a_task_knows_no_names_of_networks_that_it_is_not_in(shop):
@@ -205,9 +211,9 @@ def test_a_drain_and_a_scale_down_lose_no_request(shop):
 
 
 def test_traffic_needs_neither_agent_nor_resolver_nor_engine(shop):
-    before, resolver = shop.ours_in_kernel("a"), shop.netserver("a")
     shop.run("service", "restart", "shop_app")  # it gets the resolvers of the present nodes
     shop.await_answers(APP)
+    before, resolver = shop.ours_in_kernel("a"), shop.netserver("a")
     with no_request_lost(shop):
         shop.hosts.kill_node("a")
         assert resolver == shop.netserver("a")
