@@ -62,7 +62,7 @@ class Port:
 
 
 class EndpointMode(Enum):
-    """What a service's name stands for: one virtual address, or the addresses of its tasks."""
+    """The meaning of a service's name: one virtual address, or the addresses of its tasks."""
 
     VIP = "vip"
     DNSRR = "dnsrr"

@@ -30,7 +30,7 @@ class Ingress:
     """Where the kernel sends connections that another node has passed on. They never go to a third
     node. So a task that leaves still gets them, until the other nodes know."""
     forward: Forward | None = None
-    """What the netserver does; None if a task listens on this port of the node."""
+    """The netserver's targets; None if a task listens on this port of the node."""
 
 
 def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:

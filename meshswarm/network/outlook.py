@@ -14,7 +14,7 @@ from meshswarm.network.routes import NodeRoute, Routes
 
 @frozen(kw_only=True)
 class Inside:
-    """What a node knows of one of its started containers."""
+    """A started container, as its own node sees it."""
 
     address: str = ""
     """The address from which the container answers clients outside; empty if it cannot."""

@@ -67,7 +67,7 @@ class ServiceRoute:
 
 @frozen(kw_only=True)
 class AccountRoute:
-    """What the HTTP entry needs to answer the challenges of an authority."""
+    """The data that the HTTP entry needs to answer the challenges of an authority."""
 
     thumbprint: str
 

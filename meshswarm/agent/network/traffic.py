@@ -76,7 +76,7 @@ class Traffic:
         """Containers from before the agent's start, on which the engine has not reported yet."""
         self._silent: frozenset[NodeId] = frozenset()
         self._outlook: Outlook | None = None
-        """What the last pass has put in force."""
+        """The outlook that the last pass has put in force."""
         self._begun = self._ended = 0
         """The numbers of the last pass that began, and of the last one that ended."""
         self._wire = Wire()
