@@ -83,7 +83,7 @@ def deploy(
 
     async def put(client: "Client") -> None:
         if not replace:
-            await check_project(client, spec.name, project)
+            await check_project(client, spec, project)
         await put_stack(client, options, loaded, detach, timeout, replace, sent, noted)
 
     async def noted(client: "Client") -> None:

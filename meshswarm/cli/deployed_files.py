@@ -16,16 +16,25 @@ from meshswarm.errors import Conflict
 if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.compose.project import Project
-    from meshswarm.model.stack import Stack
+    from meshswarm.model.stack import Stack, StackSpec
 
 KEPT = 1_000
 """The number of stacks that are remembered; the oldest are forgotten."""
 
 
-async def check_project(client: "Client", name: str, project: "Project") -> None:
+async def check_project(client: "Client", spec: "StackSpec", project: "Project") -> None:
     """Raise `Conflict` if this stack runs another project of this user, which still exists."""
-    if (stack := await _stack(client, name)) is not None:
+    from meshswarm.cli.project import removed_by
+    from meshswarm.store.view import Table
+
+    if (stack := await _stack(client, spec.name)) is None:
+        return
+    try:
         refuse_other_project(_record(), stack, project)
+    except Conflict:
+        # If the projects have no service in common, that refusal names the services of both.
+        removed_by(await client.read(Table.SERVICES, Table.JOBS), spec)
+        raise
 
 
 async def note_project(client: "Client", name: str, project: "Project") -> None:

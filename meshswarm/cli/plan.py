@@ -67,7 +67,7 @@ def plan(
 
     async def planned(client: "Client") -> "StackPlan":
         if not replace:
-            await check_project(client, loaded.spec.name, project)
+            await check_project(client, loaded.spec, project)
         return await planned_stack(client, loaded, replace=replace)
 
     found = ask(options, planned)

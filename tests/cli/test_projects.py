@@ -85,6 +85,18 @@ def test_a_project_in_another_folder_of_the_same_name_does_not_replace_the_first
     assert client.view.find_service("shop_web").spec.task.image == "blog:1"
 
 
+def test_projects_in_folders_of_the_same_name_are_told_by_their_services(client, folder, capsys):
+    (folder / "compose.yaml").write_text(WEB)
+    other = folder.parent / "other" / "shop"
+    other.mkdir(parents=True)
+    (other / "compose.yaml").write_text("services: {blog: {image: 'blog:1'}}")
+    assert main(["deploy", "-d"], client.connect) == 0
+    assert main(["deploy", "-d", str(other)], client.connect) == 6
+    said = capsys.readouterr().err
+    assert "it runs shop_web" in said
+    assert "the file has shop_blog" in said
+
+
 def test_a_project_that_moved_or_has_a_chosen_name_is_deployed(client, folder, monkeypatch):
     (folder / "compose.yaml").write_text(WEB)
     assert main(["deploy", "-d"], client.connect) == 0
