@@ -106,12 +106,12 @@ class Snapshots:
             self._is_due.set()
 
     async def _take(self) -> None:
-        view, meta = self._hub.view, self._core.snapshot_meta()
-        assert view.index == meta.index, f"the view is at {view.index}, the core at {meta.index}"
+        index, meta = self._hub.view.index, self._core.snapshot_meta()
+        assert index == meta.index, f"the view is at {index}, the core at {meta.index}"
         keep = self._core.entries_within(
             meta.index, self._settings.trailing_entries, TRAILING_BYTES
         )
-        await self._journal.save_snapshot(meta, self._counted(view), keep=keep)
+        await self._journal.save_snapshot(meta, self._counted(self._hub.view), keep=keep)
         if meta.index > self._newest:
             self._newest = meta.index
             self._core.compact(meta, keep=keep)
@@ -124,6 +124,12 @@ class Snapshots:
             size += len(part)
             yield part
         self._state_bytes = size
+        # Tasks that were removed meanwhile exist only in this view. Freeing them in one step would
+        # stop all threads.
+        tasks = list(view.tasks.values())
+        del view
+        while tasks:
+            tasks.pop()
 
     # --- sending --------------------------------------------------------------------------------
 
