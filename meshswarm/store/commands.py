@@ -25,7 +25,6 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState, Reason, TaskStatus
 from meshswarm.store.command_lists import Makers, register_sequence, write_commands
-from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.job_commands import (
     CancelRun,
     DecideFire,
@@ -37,22 +36,7 @@ from meshswarm.store.job_commands import (
     RunJob,
     SetRun,
 )
-from meshswarm.store.lock_commands import LockCluster, UnlockCluster
-from meshswarm.store.member_commands import (
-    BeginAnew,
-    FinishRemoval,
-    ImportMembers,
-    JoinCluster,
-    PutClientKey,
-    PutJoinToken,
-    RemoveMember,
-    RevokeJoinToken,
-    SetMemberAddress,
-    SetMemberRole,
-)
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
+from meshswarm.store.topic_commands import TopicCommand
 
 # --- users ------------------------------------------------------------------------------------
 
@@ -411,27 +395,7 @@ Simple = (
     | ForgetRun
     | CancelRun
     | RemoveJob
-    | HoldVolumes
-    | ForgetVolumes
-    | ForgetNode
-    | AnnounceRestart
-    | RecordNodeEvent
-    | ImportMembers
-    | JoinCluster
-    | PutClientKey
-    | SetMemberRole
-    | SetMemberAddress
-    | RemoveMember
-    | FinishRemoval
-    | PutJoinToken
-    | RevokeJoinToken
-    | BeginAnew
-    | LockCluster
-    | UnlockCluster
-    | NumberNode
-    | PutNetwork
-    | ForgetNetwork
-    | EntryCommand
+    | TopicCommand
 )
 codec.register_union(Simple)
 

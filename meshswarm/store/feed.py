@@ -15,7 +15,7 @@ from meshswarm.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
-from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
+from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
@@ -27,7 +27,7 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.view import Key, Table, View
+from meshswarm.store.view import PLAIN_TABLES, Key, Table, View
 from meshswarm.store.view_encoding import decode_view
 
 
@@ -142,20 +142,9 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
         transaction.put_run(run)
     for job in delta.jobs:
         transaction.put_job(job)
-    for held in delta.held_volumes:
-        transaction.put_row(Table.HELD_VOLUMES, held.key, held)
-    for member in delta.members:
-        transaction.put_row(Table.MEMBERS, member.id, member)
-    for token in delta.join_tokens:
-        transaction.put_row(Table.JOIN_TOKENS, token.id, token)
-    for lock in delta.cluster_locks:
-        transaction.put_row(Table.CLUSTER_LOCKS, lock.key_id, lock)
-    for network in delta.networks:
-        transaction.put_row(Table.NETWORKS, network.name, network)
-    for entry in delta.http_entries:
-        transaction.put_row(Table.HTTP_ENTRIES, ENTRY, entry)
-    for certificate in delta.certificates:
-        transaction.put_row(Table.CERTIFICATES, certificate.name, certificate)
+    for listed, plain in PLAIN_TABLES.items():
+        for one in getattr(delta, listed.value):
+            transaction.put_row(listed, plain.key_of(one), one)
     return transaction.view
 
 

@@ -5,15 +5,15 @@ costs only what has changed. Persistent maps have no stable order, so code that 
 anything must use the sorted methods here.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from itertools import chain
-from typing import TypeVar, assert_never
+from operator import attrgetter
+from typing import Any, TypeVar
 
 from attrs import evolve, frozen
 from immutables import Map
 
-from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
@@ -28,6 +28,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.lookup import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
 
 Id = TypeVar("Id", bound=str)
@@ -189,7 +190,7 @@ class View:
         named = self.service_named(text)
         if named is not None:
             return named
-        return self.services[_by_prefix(text, self.services, "service", self.no_service(text))]
+        return self.services[by_prefix(text, self.services, "service", self.no_service(text))]
 
     def no_service(self, text: str) -> str:
         """Return a hint for an unknown service: another kind of object with this name, or services
@@ -198,7 +199,7 @@ class View:
             return f"{text} is a job: meshswarm job inspect {text}"
         if any(service.spec.stack == text for service in self.services.values()):
             return f"{text} is a stack: meshswarm stack ps {text}"
-        return _meant(text, self.service_ids, "meshswarm service ls")
+        return meant(text, self.service_ids, "meshswarm service ls")
 
     def job_named(self, name: str) -> Job | None:
         """Return the job with that full name."""
@@ -219,22 +220,22 @@ class View:
         named = self.job_named(text)
         if named is not None:
             return named
-        hint = _meant(text, self.job_ids, "meshswarm job ls")
+        hint = meant(text, self.job_ids, "meshswarm job ls")
         if self.service_named(text) is not None:
             hint = f"{text} is a service: meshswarm service inspect {text}"
-        return self.jobs[_by_prefix(text, self.jobs, "job", hint)]
+        return self.jobs[by_prefix(text, self.jobs, "job", hint)]
 
     def find_node(self, text: str) -> Node:
         """Return the node with this name, or with an id that begins with this text."""
         named = self.node_named(text)
         if named is not None:
             return named
-        hint = _meant(text, self.node_ids, "meshswarm node ls")
-        return self.nodes[_by_prefix(text, self.nodes, "node", hint)]
+        hint = meant(text, self.node_ids, "meshswarm node ls")
+        return self.nodes[by_prefix(text, self.nodes, "node", hint)]
 
     def find_task(self, text: str) -> Task:
         """Return the task with an id that begins with this text."""
-        return self.tasks[_by_prefix(text, self.tasks, "task", "meshswarm service ps SERVICE")]
+        return self.tasks[by_prefix(text, self.tasks, "task", "meshswarm service ps SERVICE")]
 
 
 def task_order(task: Task) -> tuple[int, str, int, str]:
@@ -242,29 +243,10 @@ def task_order(task: Task) -> tuple[int, str, int, str]:
     return (task.slot, "" if task.slot else task.node_id or "", task.created_at_ms, task.id)
 
 
-def _meant(text: str, names: Iterable[str], listing: str) -> str:
-    """Return a hint with the names that resemble the unknown one, if there are any."""
-    from difflib import get_close_matches  # only for errors
-
-    known = sorted(names)
-    near = [name for name in known if name.endswith(f"_{text}")][:3]
-    near = near or get_close_matches(text, known, n=3, cutoff=0.75)
-    return f"did you mean {' or '.join(near)}? {listing}" if near and text else listing
-
-
-def _by_prefix(text: str, table: Map[Id, object], noun: str, hint: str) -> Id:
-    found = sorted(key for key in table if text and key.startswith(text))
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise Conflict(
-            f"{len(found)} {noun}s have ids that begin with {text!r}: {', '.join(found[:5])}",
-            hint="type more of the id",
-        )
-    raise NotFound(f"there is no {noun} {text!r}", hint=hint)
-
-
 # --- from rows ----------------------------------------------------------------------------------
+
+PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate
+"""The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
 Row = (
     Node
@@ -280,18 +262,31 @@ Row = (
     | SecretsKey
     | Run
     | Job
-    | HeldVolumes
-    | Member
-    | JoinToken
-    | ClusterLock
-    | Network
-    | HttpEntry
-    | Certificate
+    | PlainRow
 )
 """The rows that the tables hold."""
 
-PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate
-"""The rows of tables without indexes."""
+
+@frozen
+class PlainTable:
+    """A table without indexes: the class of its rows, and the key of a row."""
+
+    kind: type[PlainRow]
+    key_of: Callable[[Any], str]
+
+
+PLAIN_TABLES: Mapping[Table, PlainTable] = {
+    Table.HELD_VOLUMES: PlainTable(HeldVolumes, attrgetter("key")),
+    Table.MEMBERS: PlainTable(Member, attrgetter("id")),
+    Table.JOIN_TOKENS: PlainTable(JoinToken, attrgetter("id")),
+    Table.CLUSTER_LOCKS: PlainTable(ClusterLock, attrgetter("key_id")),
+    Table.NETWORKS: PlainTable(Network, attrgetter("name")),
+    Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
+    Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
+}
+"""A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
+
+_PLAIN_TABLE_OF = {plain.kind: table for table, plain in PLAIN_TABLES.items()}
 
 
 class ViewBuilder:
@@ -311,13 +306,7 @@ class ViewBuilder:
         self._secrets_keys = Map[str, SecretsKey]().mutate()
         self._runs = Map[ServiceId, Run]().mutate()
         self._jobs = Map[JobId, Job]().mutate()
-        self._held_volumes = Map[str, HeldVolumes]().mutate()
-        self._members = Map[NodeId, Member]().mutate()
-        self._join_tokens = Map[str, JoinToken]().mutate()
-        self._cluster_locks = Map[str, ClusterLock]().mutate()
-        self._networks = Map[str, Network]().mutate()
-        self._http_entries = Map[str, HttpEntry]().mutate()
-        self._certificates = Map[str, Certificate]().mutate()
+        self._plain = {table: Map[str, PlainRow]().mutate() for table in PLAIN_TABLES}
         self._addresses: dict[str, dict[str, TaskId]] = {}
         self._job_ids = Map[str, JobId]().mutate()
         self._by_job: dict[JobId, dict[ServiceId, None]] = {}
@@ -333,7 +322,7 @@ class ViewBuilder:
         self._by_revision: dict[ServiceId, dict[int, int]] = {}
         self._pins: dict[str, dict[Version, dict[str, None]]] = {}
 
-    def put(self, row: Row) -> None:  # noqa: C901, PLR0912, PLR0915 -- a table
+    def put(self, row: Row) -> None:  # noqa: C901, PLR0912 -- a table
         """Add a row with a new key."""
         match row:
             case Task():
@@ -371,22 +360,9 @@ class ViewBuilder:
             case Job():
                 self._jobs[row.id] = row
                 self._job_ids[row.spec.name] = row.id
-            case HeldVolumes():
-                self._held_volumes[row.key] = row
-            case Member():
-                self._members[row.id] = row
-            case JoinToken():
-                self._join_tokens[row.id] = row
-            case ClusterLock():
-                self._cluster_locks[row.key_id] = row
-            case Network():
-                self._networks[row.name] = row
-            case HttpEntry():
-                self._http_entries[ENTRY] = row
-            case Certificate():
-                self._certificates[row.name] = row
             case _:
-                assert_never(row)
+                table = _PLAIN_TABLE_OF[type(row)]
+                self._plain[table][PLAIN_TABLES[table].key_of(row)] = row
 
     def _put_task(self, task: Task) -> None:
         self._tasks[task.id] = task
@@ -410,6 +386,7 @@ class ViewBuilder:
 
     def view(self) -> View:
         """Return the view of all rows. The builder cannot be used again."""
+        plain: dict[str, Any] = {table.value: rows.finish() for table, rows in self._plain.items()}
         return evolve(
             self._base,
             nodes=self._nodes.finish(),
@@ -425,13 +402,7 @@ class ViewBuilder:
             secrets_keys=self._secrets_keys.finish(),
             runs=self._runs.finish(),
             jobs=self._jobs.finish(),
-            held_volumes=self._held_volumes.finish(),
-            members=self._members.finish(),
-            join_tokens=self._join_tokens.finish(),
-            cluster_locks=self._cluster_locks.finish(),
-            networks=self._networks.finish(),
-            http_entries=self._http_entries.finish(),
-            certificates=self._certificates.finish(),
+            **plain,
             addresses=_mapped(self._addresses),
             job_ids=self._job_ids.finish(),
             runs_by_job=_mapped(self._by_job),

@@ -10,21 +10,16 @@ from immutables import Map
 
 from meshswarm import codec
 from meshswarm.ids import Index, Term, Version
-from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
-from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
-from meshswarm.model.member import JoinToken, Member
-from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
-from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.outcome import ClientSession
-from meshswarm.store.view import Id, Row, Table, View, ViewBuilder
+from meshswarm.store.view import PLAIN_TABLES, Id, Row, Table, View, ViewBuilder
 
 _ROWS: tuple[type[Row], ...] = get_args(Row)
 """The tables in the order of encoding, each by the class of its rows.
@@ -45,13 +40,7 @@ _KINDS: dict[Table, type[Row]] = {
     Table.SECRETS_KEYS: SecretsKey,
     Table.RUNS: Run,
     Table.JOBS: Job,
-    Table.HELD_VOLUMES: HeldVolumes,
-    Table.MEMBERS: Member,
-    Table.JOIN_TOKENS: JoinToken,
-    Table.CLUSTER_LOCKS: ClusterLock,
-    Table.NETWORKS: Network,
-    Table.HTTP_ENTRIES: HttpEntry,
-    Table.CERTIFICATES: Certificate,
+    **{table: plain.kind for table, plain in PLAIN_TABLES.items()},
 }
 
 _CONFIGS = _ROWS.index(Config)
@@ -201,13 +190,7 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
         SecretsKey: view.secrets_keys,
         Run: view.runs,
         Job: view.jobs,
-        HeldVolumes: view.held_volumes,
-        Member: view.members,
-        JoinToken: view.join_tokens,
-        ClusterLock: view.cluster_locks,
-        Network: view.networks,
-        HttpEntry: view.http_entries,
-        Certificate: view.certificates,
+        **{plain.kind: getattr(view, table.value) for table, plain in PLAIN_TABLES.items()},
     }
 
 

@@ -1,0 +1,43 @@
+"""Unite the commands that are defined in the modules of their topics."""
+
+from meshswarm.store.entry_commands import EntryCommand
+from meshswarm.store.lock_commands import LockCluster, UnlockCluster
+from meshswarm.store.member_commands import (
+    BeginAnew,
+    FinishRemoval,
+    ImportMembers,
+    JoinCluster,
+    PutClientKey,
+    PutJoinToken,
+    RemoveMember,
+    RevokeJoinToken,
+    SetMemberAddress,
+    SetMemberRole,
+)
+from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
+
+TopicCommand = (
+    HoldVolumes
+    | ForgetVolumes
+    | ForgetNode
+    | AnnounceRestart
+    | RecordNodeEvent
+    | ImportMembers
+    | JoinCluster
+    | PutClientKey
+    | SetMemberRole
+    | SetMemberAddress
+    | RemoveMember
+    | FinishRemoval
+    | PutJoinToken
+    | RevokeJoinToken
+    | BeginAnew
+    | LockCluster
+    | UnlockCluster
+    | NumberNode
+    | PutNetwork
+    | ForgetNetwork
+    | EntryCommand
+)
