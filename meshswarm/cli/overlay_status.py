@@ -10,7 +10,7 @@ from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import Service
-from meshswarm.store.versions import Behind, behind, is_earlier
+from meshswarm.store.versions import WITH_NETWORKS, Behind, behind, is_earlier
 from meshswarm.store.view import View
 
 
@@ -59,7 +59,7 @@ class Overlay:
         wire = node.description.wire
         if node.is_wired or wire.is_loopback:
             return ""
-        if is_earlier(node):
+        if is_earlier(node, WITH_NETWORKS):
             return (
                 f"meshswarm {node.description.meshswarm_version} has no networks across hosts: "
                 "upgrade it (`meshswarm help upgrade`)"
@@ -112,7 +112,8 @@ class Overlay:
 
 def earlier_manager(view: View) -> Behind | None:
     """Return a manager that runs an earlier release, if any."""
-    return behind(view, (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER))
+    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
+    return behind(view, managers, WITH_NETWORKS)
 
 
 def users_by_network(view: View) -> dict[str, list[tuple[Service, NetworkUse]]]:

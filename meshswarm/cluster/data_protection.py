@@ -28,7 +28,7 @@ from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.store.commands import encode_command
 from meshswarm.store.lock_commands import LockCluster
-from meshswarm.store.versions import behind
+from meshswarm.store.versions import WITH_ENCRYPTION, behind
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.cluster")
@@ -188,7 +188,10 @@ class DataProtection:
             return RETRY_S
         try:
             ids = [peer.id for peer in self._membership.managers]
-            if self._driver.core.id not in view.nodes or behind(view, ids) is not None:
+            if (
+                self._driver.core.id not in view.nodes
+                or behind(view, ids, WITH_ENCRYPTION) is not None
+            ):
                 return RETRY_S
             self._membership.note_lock(is_locked=bool(view.cluster_locks))
             await self._follow_lock(next(iter(view.cluster_locks), None), keys)

@@ -12,7 +12,7 @@ from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.proposals import Proposals
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
-from meshswarm.store.versions import behind, is_earlier
+from meshswarm.store.versions import WITH_RESTARTS, behind, is_earlier
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -26,7 +26,7 @@ def takes_over(view: View, own: NodeId, leader: NodeId | None) -> bool:
     leading, row = view.nodes.get(leader or NodeId("")), view.nodes.get(own)
     if leading is None or row is None or leader == own:
         return False
-    return is_earlier(leading) and not is_earlier(row)
+    return is_earlier(leading, WITH_RESTARTS) and not is_earlier(row, WITH_RESTARTS)
 
 
 async def lead_upgrade(
@@ -35,7 +35,7 @@ async def lead_upgrade(
     """Take over from leaders of an earlier release, until all managers are upgraded."""
     while True:
         view, own = driver.hub.view, driver.core.id
-        if own in view.nodes and behind(view, managers()) is None:
+        if own in view.nodes and behind(view, managers(), WITH_RESTARTS) is None:
             return
         if takes_over(view, own, driver.core.leader):
             try:

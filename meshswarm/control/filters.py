@@ -19,7 +19,7 @@ from meshswarm.model.placement import Affinity
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
 from meshswarm.model.service import Comparison, Constraint, TaskSpec
-from meshswarm.store.versions import is_earlier
+from meshswarm.store.versions import WITH_NETWORKS, is_earlier
 
 MAX_REASONS = 6
 """How many different refusals an explanation lists; it counts the others."""
@@ -135,7 +135,7 @@ def _encrypted_network(spec: TaskSpec) -> str:
 
 def forwards_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node of release 0.1 for a process that does not listen on its published ports."""
-    if not needs_forwarding(spec) or not is_earlier(node):
+    if not needs_forwarding(spec) or not is_earlier(node, WITH_NETWORKS):
         return None
     return Refusal(
         one="runs", many="run", rest="an earlier release, which maps no ports of processes"

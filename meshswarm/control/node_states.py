@@ -14,7 +14,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.store.commands import SetNodeState
-from meshswarm.store.versions import is_earlier
+from meshswarm.store.versions import WITH_RESTARTS, is_earlier
 
 
 @frozen(kw_only=True)
@@ -64,7 +64,7 @@ def silence_of(node: Node, liveness: Liveness, policy: LivenessPolicy, now_ms: i
     A node that has never reported counts as silent since its registration at most.
     """
     ms = liveness.silent_ms.get(node.id)
-    restart_ms = node.restart_ms or (policy.restart_ms if is_earlier(node) else 0)
+    restart_ms = node.restart_ms or (policy.restart_ms if is_earlier(node, WITH_RESTARTS) else 0)
     borne_ms = max(policy.down_ms, restart_ms)
     if ms is None:
         ms = liveness.observing_ms

@@ -7,7 +7,7 @@ from meshswarm.control.loads import Load, fixed_ports
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.store.versions import is_earlier
+from meshswarm.store.versions import WITH_NETWORKS, is_earlier
 
 ANY_ADDRESS = ("", "0.0.0.0", "::")
 
@@ -24,7 +24,7 @@ def taken_port(node: Node, spec: TaskSpec, load: Load, name: str) -> Port | None
     ingress = [port for port in spec.ports if port.is_ingress]
     for wanted, closed in (
         (fixed_ports(spec), shared),
-        (ingress, shared if is_earlier(node) else foreign),
+        (ingress, shared if is_earlier(node, WITH_NETWORKS) else foreign),
     ):
         for port in wanted:
             is_closed = (port.published, port.protocol) in closed

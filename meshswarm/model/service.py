@@ -188,6 +188,9 @@ class TaskSpec:
     pull_policy: str = "missing"
     """When the image is pulled: missing, always, never, daily, weekly or `every_3600s`. With build
     the image is never pulled, since the Compose file only builds it."""
+    image_digest: str = ""
+    """The digest to which `image` was resolved at the deploy: that of an image of the cluster, or a
+    registry's. With "" each node resolves the name itself."""
     unset_variables: tuple[str, ...] = ()
     """Variables of the image that the container does not get. `environment` wins."""
     port_variables: Mapping[str, int] = Factory(dict)

@@ -6,191 +6,80 @@ So managers keep new parts out of the log until all of them know these parts
 (`cluster.version_filter`). A user's command that needs one is refused with the name of the host to
 upgrade. From the proposals of controllers and agents, new parts are left out.
 
-When you add a command, an attribute, a member or a table, list it in `NEWS`. Never change the
+When you add a command, an attribute, a member or a table, list it in `news`. Never change the
 result of an existing command, not even the text of a refusal: the state contains it.
-`tests/store/test_versions.py` compares the list with the schema of the last release.
+`tests/store/test_versions.py` compares the lists with the schemas of earlier releases.
 """
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
-from typing import Any, get_args
+from functools import cache, reduce
+from operator import or_
+from typing import Any
 
 import attrs
 from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId
-from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.cluster_lock import ClusterLock
-from meshswarm.model.entry import (
-    AcmeAccount,
-    Certificate,
-    EntrySettings,
-    HttpEntry,
-    Issued,
-    SealedKey,
-)
-from meshswarm.model.file import FileForm, FileUse
-from meshswarm.model.member import JoinToken, Member, MemberRole
-from meshswarm.model.network import EndpointMode, Network, NetworkMode, NetworkUse, Port, Wire
-from meshswarm.model.node import Node, NodeDescription, NodeEvent
-from meshswarm.model.service import HealthCheck, Service, ServiceSpec, TaskSpec
-from meshswarm.model.task import Task, TaskStatus
-from meshswarm.model.volume import HeldVolumes, LostNode, Mount
+from meshswarm.model.node import Node
 from meshswarm.store.commands import (
     Batch,
     Command,
-    CreateTask,
     Group,
     RegisterNode,
     ReportTasks,
-    RetryService,
 )
-from meshswarm.store.entry_commands import EntryCommand
-from meshswarm.store.lock_commands import LockCluster, UnlockCluster
-from meshswarm.store.member_commands import (
-    BeginAnew,
-    FinishRemoval,
-    ImportMembers,
-    JoinCluster,
-    NewMember,
-    PutClientKey,
-    PutJoinToken,
-    RemoveMember,
-    RevokeJoinToken,
-    SetMemberAddress,
-    SetMemberRole,
-)
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.news import release_0_2, release_0_3
+from meshswarm.store.news.news import News
 from meshswarm.store.view import Table, View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 
 Version = tuple[int, int]
 """Major and minor number of a release. Only these can change the content of the log."""
 
-RELEASE: Version = (0, 2)
-"""The first release that knows everything in `NEWS`."""
+RELEASES: Mapping[Version, News] = {(0, 2): release_0_2.NEWS, (0, 3): release_0_3.NEWS}
+
+RELEASE = max(RELEASES)
+"""This release."""
+
+WITH_NETWORKS = WITH_ENCRYPTION = WITH_RESTARTS = (0, 2)
+"""The first release with networks across hosts, an encrypted log, and announced restarts."""
+
+WITH_TRANSFERS = (0, 3)
+"""The first release that sends images and volumes over the mesh."""
 
 
-@frozen(kw_only=True)
-class News:
-    """The additions of one release to the content of logs and snapshots."""
-
-    classes: frozenset[type] = frozenset()
-    """Commands, rows, and classes that occur only in new attributes."""
-    attributes: Mapping[type, frozenset[str]] = Factory(dict)
-    members: Mapping[type[Enum], frozenset[str]] = Factory(dict)
-    """New members by name. For older managers, the enumeration's first member takes their place."""
+@cache
+def news_since(release: Version) -> News:
+    """Return all additions that this release does not know."""
+    return reduce(or_, (news for added, news in RELEASES.items() if added > release), News())
 
 
-NEWS = News(
-    classes=frozenset(
-        {
-            Access,
-            AccessRole,
-            AnnounceRestart,
-            BeginAnew,
-            ClusterLock,
-            EndpointMode,
-            FileForm,
-            FinishRemoval,
-            ForgetNetwork,
-            ForgetNode,
-            ForgetVolumes,
-            HeldVolumes,
-            HoldVolumes,
-            ImportMembers,
-            JoinCluster,
-            JoinToken,
-            LockCluster,
-            LostNode,
-            Member,
-            MemberRole,
-            Network,
-            NewMember,
-            NodeEvent,
-            NumberNode,
-            PutClientKey,
-            PutJoinToken,
-            PutNetwork,
-            RecordNodeEvent,
-            RemoveMember,
-            RetryService,
-            RevokeJoinToken,
-            SetMemberAddress,
-            SetMemberRole,
-            UnlockCluster,
-            Wire,
-            *(AcmeAccount, Certificate, EntrySettings, HttpEntry, Issued, SealedKey),
-            *get_args(EntryCommand),
-        }
-    ),
-    attributes={
-        CreateTask: frozenset({"network_task"}),
-        FileUse: frozenset({"form"}),
-        HealthCheck: frozenset({"inherited"}),
-        Mount: frozenset({"recursive", "subpath"}),
-        NetworkUse: frozenset({"driver", "endpoint", "ipam", "ipv6"}),
-        Node: frozenset({"events", "number", "restart_ms"}),
-        NodeDescription: frozenset({"forbidden", "wire"}),
-        Port: frozenset({"is_ingress"}),
-        Service: frozenset({"retried_at_ms"}),
-        ServiceSpec: frozenset({"endpoint_mode", "on_lost_node"}),
-        Task: frozenset({"addresses", "network_task"}),
-        TaskSpec: frozenset(
-            {
-                "exposed",
-                "ipc_service",
-                "network_service",
-                "options",
-                "pid_service",
-                "port_variables",
-                "pull_policy",
-                "unset_variables",
-            }
-        ),
-        TaskStatus: frozenset({"has_unnamed_volumes"}),
-    },
-    members={NetworkMode: frozenset({"BRIDGE"})},
-)
-"""The additions since release 0.1."""
-
-
-NEW_TABLES = frozenset(
-    {
-        Table.HELD_VOLUMES,
-        Table.MEMBERS,
-        Table.JOIN_TOKENS,
-        Table.CLUSTER_LOCKS,
-        Table.NETWORKS,
-        Table.HTTP_ENTRIES,
-        Table.CERTIFICATES,
-    }
-)
-"""Tables that managers of release 0.1 do not have."""
+NEWS = news_since((0, 1))
+"""The additions since the first release."""
 
 
 class KnownTables:
-    """The tables that a client may request, while some managers may run the earlier release."""
+    """The tables that a client may request, while some managers may run an earlier release."""
 
     def __init__(self) -> None:
-        self._lacks_new = False
+        self._releases = [(0, 1), *sorted(RELEASES)]
 
     def asked(self, tables: Iterable[Table]) -> dict[str, list[str]]:
         """Return the request for these tables, limited to tables that the managers know. Without
         `tables`, request all."""
         wanted = tuple(tables) or tuple(Table)
-        left = [one.value for one in wanted if not (self._lacks_new and one in NEW_TABLES)]
+        unknown = news_since(self._releases[-1]).tables
+        left = [one.value for one in wanted if one not in unknown]
         return {"tables": left}
 
     def forgo_new(self, error: Invalid) -> None:
-        """Request no new tables from now on. Raises `error` again if new tables were not its
-        cause."""
-        if self._lacks_new:
+        """Request only the tables of the release before. Raises `error` again if new tables were
+        not its cause."""
+        if len(self._releases) == 1:
             raise error
-        self._lacks_new = True
+        self._releases.pop()
 
 
 @frozen(kw_only=True)
@@ -201,23 +90,23 @@ class Behind:
     version: str
 
 
-def behind(view: View, members: Iterable[NodeId]) -> Behind | None:
-    """Return the first of these managers that is known to run an earlier release, if any."""
+def behind(view: View, members: Iterable[NodeId], release: Version = RELEASE) -> Behind | None:
+    """Return the manager with the oldest release, if that is known to be before `release`."""
     rows = [view.nodes[member] for member in members if member in view.nodes]
-    for node in sorted(rows, key=_name):
-        if is_earlier(node):
+    for node in sorted(rows, key=_oldest_first):
+        if is_earlier(node, release):
             return Behind(name=node.name, version=node.description.meshswarm_version)
     return None
 
 
-def is_earlier(node: Node) -> bool:
-    """Return whether the node is known to run an earlier release."""
+def is_earlier(node: Node, release: Version = RELEASE) -> bool:
+    """Return whether the node is known to run a release before `release`."""
     version = node.description.meshswarm_version
-    return bool(version) and release_of(version) < RELEASE
+    return bool(version) and release_of(version) < release
 
 
-def _name(node: Node) -> str:
-    return node.name
+def _oldest_first(node: Node) -> tuple[Version, str]:
+    return release_of(node.description.meshswarm_version), node.name
 
 
 def release_of(version: str) -> Version:
@@ -226,12 +115,13 @@ def release_of(version: str) -> Version:
     return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
-def known_to(command: Command, late: Behind, news: News = NEWS) -> Command | None:
+def known_to(command: Command, late: Behind, news: News | None = None) -> Command | None:
     """Return the command without the parts that the older manager does not know; None if nothing is
     left.
 
     :raises Unavailable: if a user's command needs such a part.
     """
+    news = news or news_since(release_of(late.version))
     if isinstance(command, Batch):
         known = [one for one in command.commands if type(one) not in news.classes]
         return evolve(command, commands=_without(known, news)) if known else None

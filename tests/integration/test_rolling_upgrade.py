@@ -1,4 +1,4 @@
-"""A cluster of the first release is upgraded node by node, while it works."""
+"""A cluster of an earlier release is upgraded node by node, while it works."""
 
 import io
 import subprocess
@@ -17,8 +17,7 @@ from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "66a6157"
-"""The commit of release 0.1."""
+COMMITS = {"0.1.0": "66a6157", "0.2.0.dev0": "69b382f"}
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,10 +25,10 @@ PATIENT = {"MESHSWARM_LIVENESS_DOWN_MS": "60000"}
 """Release 0.1 replaces the tasks of a node that restarts slowly, as on a busy machine."""
 
 
-def released(directory: Path) -> Path:
+def released(directory: Path, commit: str) -> Path:
     """The source of the release, unpacked into this directory."""
     archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", RELEASE, "meshswarm"], capture_output=True, check=False
+        ["git", "-C", str(ROOT), "archive", commit, "meshswarm"], capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip("the history of this repository is not here: git fetch --unshallow")
@@ -66,8 +65,9 @@ def await_more(written: list[str]) -> None:
     eventually(lambda: len(written) > before + 3)
 
 
-def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path) -> None:
-    old = released(tmp_path / "old")
+@pytest.mark.parametrize("version", COMMITS)
+def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> None:
+    old = released(tmp_path / "old", COMMITS[version])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
     def use_release(hosts: Hosts) -> None:
@@ -77,7 +77,7 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path) -> None:
         dev = hosts.dev
         dev.deploy(process_service(replicas=6))
         pids = {int(task["runtime_id"]) for task in dev.tasks("t_web")}
-        assert {row["version"] for row in dev.rows("node", "ls")} == {"0.1.0"}
+        assert {row["version"] for row in dev.rows("node", "ls")} == {version}
         with writing(dev) as written:
             for name in NAMES:
                 await_more(written)

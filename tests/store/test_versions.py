@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.errors import Unavailable
+from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.store.commands import (
@@ -19,12 +19,19 @@ from meshswarm.store.commands import (
     ScaleService,
     TaskReport,
 )
-from meshswarm.store.versions import NEWS, Behind, News, behind, known_to, release_of
-from meshswarm.store.view import View, build_view
+from meshswarm.store.versions import (
+    Behind,
+    KnownTables,
+    News,
+    behind,
+    known_to,
+    news_since,
+    release_of,
+)
+from meshswarm.store.view import Table, View, build_view
 from tests.support.builders import node
 from tests.support.schema import schema
 
-RELEASED = json.loads(Path(__file__).with_name("schema-0.1.json").read_text())
 NOW = json.loads(json.dumps(schema()))
 LATE = Behind(name="n2", version="0.1.0")
 SOME_NEWS = News(
@@ -34,24 +41,34 @@ SOME_NEWS = News(
 )
 
 
-def test_what_a_release_stored_is_still_read_as_it_was_meant():
+def schema_of(release: str) -> Any:
+    return json.loads(Path(__file__).with_name(f"schema-{release}.json").read_text())
+
+
+@pytest.mark.parametrize("release", ["0.1", "0.2"])
+def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
+    released = schema_of(release)
     changed = {
         f"{name}.{part}": (meaning, NOW["classes"].get(name, {}).get(part))
-        for name, parts in RELEASED["classes"].items()
+        for name, parts in released["classes"].items()
         for part, meaning in parts.items()
         if NOW["classes"].get(name, {}).get(part) != meaning
     }
     assert changed == {}
-    assert set(RELEASED["commands"]) <= set(NOW["commands"])
-    assert RELEASED["tables"] == NOW["tables"][: len(RELEASED["tables"])]
+    assert set(released["commands"]) <= set(NOW["commands"])
+    assert released["tables"] == NOW["tables"][: len(released["tables"])]
 
 
-def test_news_lists_all_that_was_added_since():
-    listed: dict[str, Any] = {cls.__name__: "class" for cls in NEWS.classes}
-    for cls, names in [*NEWS.attributes.items(), *NEWS.members.items()]:
-        listed |= {f"{cls.__name__}.{name}": "part" for name in names}
-    added = dict.fromkeys(NOW["classes"].keys() - RELEASED["classes"].keys(), "class")
-    for name, parts in RELEASED["classes"].items():
+@pytest.mark.parametrize("release", ["0.1", "0.2"])
+def test_news_lists_all_that_was_added_since(release):
+    released, news = schema_of(release), news_since(release_of(release))
+    assert len(news.tables) == len(NOW["tables"]) - len(released["tables"])
+    listed: dict[str, Any] = {cls.__name__: "class" for cls in news.classes}
+    for cls, names in [*news.attributes.items(), *news.members.items()]:
+        if cls not in news.classes:
+            listed |= {f"{cls.__name__}.{name}": "part" for name in names}
+    added = dict.fromkeys(NOW["classes"].keys() - released["classes"].keys(), "class")
+    for name, parts in released["classes"].items():
         added |= {f"{name}.{part}": "part" for part in NOW["classes"][name].keys() - parts.keys()}
     assert listed == added
 
@@ -93,7 +110,18 @@ def test_the_members_that_run_an_earlier_release_are_behind():
     view = build_view(View(), nodes=rows)
     ids = {row.name: row.id for row in rows}
     assert behind(view, ids.values()) == Behind(name="n2", version="0.1.0")
-    assert behind(view, [ids["n1"], NodeId("unheard of")]) is None
+    assert behind(view, [ids["n1"], NodeId("unheard of")], (0, 2)) is None
+    assert behind(view, [ids["n1"]]) == Behind(name="n1", version="0.2.0.dev0")
+
+
+def test_a_client_asks_for_the_tables_of_one_earlier_release_after_the_other():
+    tables, refusal = KnownTables(), Invalid("no such table")
+    assert len(tables.asked(())["tables"]) == len(Table)
+    for last in ("certificates", "jobs"):
+        tables.forgo_new(refusal)
+        assert tables.asked(())["tables"][-1] == last
+    with pytest.raises(Invalid):
+        tables.forgo_new(refusal)
 
 
 @pytest.mark.parametrize(

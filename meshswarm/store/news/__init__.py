@@ -1,0 +1,1 @@
+"""What each release has added to logs and snapshots. `store.versions` uses these lists."""
