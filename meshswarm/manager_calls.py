@@ -4,7 +4,9 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 
 from meshswarm.attempts import Attempts, Patience
 from meshswarm.errors import Unavailable
+from meshswarm.ids import NodeId
 from meshswarm.mesh.links import Link
+from meshswarm.mesh.node_links import NodeLink, reach
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import Chunk, Reply
 
@@ -70,6 +72,10 @@ class ManagerCalls:
                     tries = Attempts(self.links, self._patience)
                 tries.note(link, error)
         raise tries.error(repeatable=True)
+
+    async def reach(self, node_id: NodeId) -> NodeLink:
+        """Return the way to a node's agent. Raises `Unavailable` if no manager hears the node."""
+        return await reach(self.links, node_id)
 
     def _prefer(self, link: Link) -> None:
         if self.links[0] is not link:

@@ -22,8 +22,10 @@ from meshswarm.agent.last_contact import boot_ms
 from meshswarm.agent.lease import Lease
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError, Unavailable
+from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
+from meshswarm.mesh.node_links import NodeLink, reach
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, whole_of
 from meshswarm.model.file import FileUse
@@ -119,6 +121,17 @@ class Session:
         """Return the manager that serves this node; None between sessions."""
         return self._serving.peer if self._serving else None
 
+    @property
+    def link(self) -> Link:
+        """Return the link to the manager that serves this node. Raises `Unavailable`."""
+        if self._serving is None:
+            raise Unavailable("no manager serves this node")
+        return self._serving
+
+    async def reach(self, node_id: NodeId) -> NodeLink:
+        """Return the way to another node's agent. Raises `Unavailable`."""
+        return await reach([self._endpoint.link(one) for one in self._managers], node_id)
+
     async def _follow_rosters(self, link: Link) -> None:
         """Learn from this manager of new managers, and of a new role of this node."""
         try:
@@ -162,10 +175,7 @@ class Session:
 
         Only for commands that may be carried out twice: after `OutcomeUnknown` callers repeat them.
         """
-        link = self._serving
-        if link is None:
-            raise Unavailable("no manager serves this node")
-        await _propose_to(link, command)
+        await _propose_to(self.link, command)
 
     async def announce_restart(self, restart_ms: int) -> None:
         """Ask the cluster to wait for `restart_ms` before it replaces this node's tasks.
@@ -204,11 +214,8 @@ class Session:
     async def fetch(self, use: FileUse) -> bytes:
         """Return the content of a config or secret that a task of this node uses; raise a manager's
         refusal."""
-        link = self._serving
-        if link is None:
-            raise Unavailable("no manager serves this node")
         body = [use.kind.value, use.source, int(use.version)]
-        reply = await link.call(Lane.DATA, "session.file", body, timeout_s=FETCH_TIMEOUT_S)
+        reply = await self.link.call(Lane.DATA, "session.file", body, timeout_s=FETCH_TIMEOUT_S)
         match reply.payloads:
             case (bytes() as content,):
                 return content

@@ -24,6 +24,10 @@ NEEDS: Mapping[str, Need] = {
     "log": Need(VIEW),
     # Whoever looks for a fault needs the output of tasks. The role `view` of Kubernetes has it too.
     "logs": Need(VIEW),
+    # `node_methods` has the needs of each method that these pass on.
+    "node.call": Need(VIEW),
+    "node.stream": Need(VIEW),
+    "node.way": Need(VIEW),
     "pipe": Need(DEPLOY, "running commands in tasks and copying their files"),
     "pipe.input": Need(DEPLOY, "running commands in tasks and copying their files"),
     "propose": Need(DEPLOY, "changing anything"),

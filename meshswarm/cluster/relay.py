@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from meshswarm.cluster.agent_sessions import AgentSessions
 from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.last_heard import LastHeard
+from meshswarm.cluster.node_relay import NodeRelay
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
@@ -51,6 +52,9 @@ class Relay:
         self._endpoint = endpoint
         self._managers = managers
         self._pipes: dict[tuple[NodeId, str], tuple[Link, str]] = {}
+        self._nodes = NodeRelay(
+            endpoint, lambda: driver.hub.view, sessions.link_to, self._server_of
+        )
         endpoint.on_stream("logs", self._logs, roles=USERS)
         endpoint.on_stream("pipe", self._pipe, roles=USERS)
         endpoint.on_call("pipe.input", self._input, roles=USERS)
@@ -127,14 +131,17 @@ class Relay:
             raise NotFound(f"task {task.name} has no node yet, so it has no {request.method}")
         return self._way(task.node_id, request)
 
+    def _server_of(self, node_id: NodeId) -> Peer | None:
+        server = self._heard.server_of(node_id)
+        return self._managers(server) if server else None
+
     def _way(self, node_id: NodeId, request: Request) -> tuple[Link, str]:
         """Return the next link and method on the way to a node. At most one other manager is in
         between."""
         link = self._sessions.link_to(node_id)
         if link is not None:
             return link, f"{AGENT}{request.method}"
-        server = self._heard.server_of(node_id)
-        peer = self._managers(server) if server else None
+        peer = self._server_of(node_id)
         node = self._driver.hub.view.nodes.get(node_id)
         if peer is None or request.peer.role is PeerRole.MANAGER:
             raise Unavailable(

@@ -1,0 +1,5 @@
+"""List the methods of agents that managers pass on."""
+
+from meshswarm.cluster.node_methods.method import NodeMethod
+
+METHODS: dict[str, NodeMethod] = {}
