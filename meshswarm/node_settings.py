@@ -84,6 +84,8 @@ def agent_settings_of(settings: Settings) -> AgentSettings:
         docker_host=settings.agent.docker_host,
         max_parallel_starts=settings.agent.max_parallel_starts,
         log_bytes_max=settings.agent.log_bytes_max,
+        low_disk_bytes=settings.agent.low_disk_bytes,
+        low_disk_percent=settings.agent.low_disk_percent,
         files_dir=settings.agent.files_dir,
         beat_ms=settings.liveness.beat_ms,
     )

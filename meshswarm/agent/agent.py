@@ -10,6 +10,7 @@ from typing import assert_never
 
 from attrs import evolve
 
+from meshswarm.agent.disks.space import DiskSpace
 from meshswarm.agent.entry.feed import EntryFeed
 from meshswarm.agent.epoch_file import EpochFile
 from meshswarm.agent.files import FileStore
@@ -90,6 +91,7 @@ class Agent:
         keys = StateKeys()
         if wrapping is not None:
             keys = self._lockable = LockableKeys(data_dir, wrapping, root)
+        self._space = DiskSpace(settings, identity.name, data_dir)
         if runtimes is None:
             runtimes = make_runtimes(settings, identity, data_dir, root, keys)
         self._runtimes = {runtime.kind: runtime for runtime in runtimes}

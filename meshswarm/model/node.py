@@ -73,6 +73,11 @@ class NodeDescription:
     """Powers over the host that no container gets on this node, from its settings
     (`model.powers`)."""
     wire: Wire = Wire()
+    low_disk: str = ""
+    """Which disks are low on space, as a sentence; empty if none is. The node then gets no new
+    images."""
+    images: tuple[str, ...] = ()
+    """While `low_disk` is set, the names and digests of the images that the node has."""
 
 
 @frozen(kw_only=True)

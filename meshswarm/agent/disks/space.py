@@ -1,0 +1,109 @@
+"""Measure the free space on the disks of the engine and of the data directory."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from attrs import frozen
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.settings import AgentSettings
+from meshswarm.errors import Conflict
+
+RECOVERY = 1.25
+"""A low disk recovers with this multiple of its threshold, so that it does not flap."""
+
+
+class DiskLow(Conflict):
+    """A disk of this node has too little free space. Repeating the request does not help."""
+
+
+@frozen(kw_only=True)
+class Disk:
+    """The space of the file system that `path` lies on."""
+
+    path: Path
+    device: int
+    free_bytes: int
+    total_bytes: int
+
+
+def measured(path: Path) -> Disk | None:
+    """Return the disk of `path`; None if the path is not visible here, or its disk has no size."""
+    try:
+        found, device = os.statvfs(path), path.stat().st_dev
+    except OSError:
+        return None
+    free, total = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+    return Disk(path=path, device=device, free_bytes=free, total_bytes=total) if total else None
+
+
+class DiskSpace:
+    """Knows whether this node is low on disk space, and whether more data fits."""
+
+    def __init__(
+        self,
+        settings: AgentSettings,
+        node_name: str,
+        data_dir: Path,
+        measure: Callable[[Path], Disk | None] = measured,
+    ) -> None:
+        self.engine_root: Path | None = None
+        """Where the engine keeps its data; None while unknown, or if it runs on another host."""
+        self._settings, self._name, self._data_dir = settings, node_name, data_dir
+        self._measure = measure
+        self._calls = Calls("agent disks", 1)
+        self._low: dict[int, str] = {}
+
+    @property
+    def low(self) -> str:
+        """Return which disks were low at the last measurement; empty if none was.
+
+        The text does not change with the free space, so only transitions enter the cluster's log.
+        """
+        return "; ".join(self._low.values())
+
+    async def look(self) -> tuple[Disk | None, Disk | None]:
+        """Measure the disks of the engine and of the data directory, and update `low`."""
+        root = self.engine_root
+        disks = await self._calls.run(
+            lambda: (self._measure(root) if root else None, self._measure(self._data_dir))
+        )
+        low: dict[int, str] = {}
+        for disk in filter(None, disks):
+            least = self._threshold(disk)
+            if disk.free_bytes < least * (RECOVERY if disk.device in self._low else 1):
+                low.setdefault(disk.device, f"free space at {disk.path} fell below {_size(least)}")
+        self._low = low
+        return disks
+
+    async def require(self, what: str, *, engine_bytes: int = 0, data_bytes: int = 0) -> None:
+        """Raise `DiskLow` if a disk is low, or would be after these bytes are written.
+
+        `what` names the data, as in "image shop-web". Both sizes add up if the engine and the data
+        directory share a disk. Nothing is reserved, so writers must still expect a full disk.
+        """
+        disks = await self.look()
+        refusal = f"{self._name} has too little disk space for {what}"
+        hint = f"meshswarm prune --node {self._name}"
+        if self.low:
+            raise DiskLow(f"{refusal}: {self.low}", hint=hint)
+        needed: dict[int, int] = {}
+        for disk, count in zip(disks, (engine_bytes, data_bytes), strict=True):
+            if disk is None:
+                continue
+            total = needed[disk.device] = needed.get(disk.device, 0) + count
+            if disk.free_bytes - total < (least := self._threshold(disk)):
+                raise DiskLow(
+                    f"{refusal}: it needs {_size(total)} at {disk.path}, where "
+                    f"{_size(disk.free_bytes)} are free and {_size(least)} must stay free",
+                    hint=hint,
+                )
+
+    def _threshold(self, disk: Disk) -> int:
+        share = disk.total_bytes * self._settings.low_disk_percent // 100
+        return min(self._settings.low_disk_bytes, share)
+
+
+def _size(count: int) -> str:
+    return f"{count / 2**30:.1f} GiB" if count >= 2**30 else f"{count / 2**20:.1f} MiB"
