@@ -17,7 +17,7 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
-from meshswarm.store import commands, job_commands, volume_commands
+from meshswarm.store import commands, image_commands, job_commands, volume_commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
@@ -107,7 +107,7 @@ def stack_of(name: str, stacks: Collection[str], view: View) -> str | None:
     return None
 
 
-def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901 -- a table
+def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901, PLR0912 -- a table
     """Yield the objects that a command for the role `DEPLOY` changes or uses.
 
     An object that does not exist is not touched: the command is then refused, or was carried out
@@ -131,6 +131,10 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901 
             | job_commands.CancelRun(service_id=service_id)
         ):
             yield from _by_id(service_id, view)
+        case image_commands.PutImage():
+            pass  # an image without a name changes no deploy
+        case image_commands.NameImage(stack=scope) | image_commands.RemoveImage(stack=scope):
+            yield Touched("stack", scope, scope) if scope else Touched("an image", "for all stacks")
         case commands.PutConfig(name=name) | commands.RemoveConfig(name=name):
             yield Touched("config", name)
         case commands.PutSecret(name=name) | commands.RemoveSecret(name=name):

@@ -14,6 +14,7 @@ from meshswarm.store import command_phrases as say
 from meshswarm.store import (
     commands,
     entry_commands,
+    image_commands,
     job_commands,
     lock_commands,
     member_commands,
@@ -26,6 +27,7 @@ from meshswarm.store.handlers import (
     configs,
     entry,
     files,
+    images,
     jobs,
     locks,
     members,
@@ -119,6 +121,11 @@ REGISTRY: Mapping[type, Row] = {
     volume_commands.ForgetVolumes: Row(
         volumes.forget_volumes, "forget volumes on {node_id}: {names}", needs=DEPLOY
     ),
+    image_commands.PutImage: Row(
+        images.put_image, lambda c, _: f"put image {c.manifest.digest:.19}", needs=DEPLOY
+    ),
+    image_commands.NameImage: Row(images.name_image, "push image {name}", needs=DEPLOY),
+    image_commands.RemoveImage: Row(images.remove_image, "remove image {name}", needs=DEPLOY),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
     member_commands.PutClientKey: Row(members.put_client_key, say.put_client_key),
     member_commands.SetMemberRole: Row(members.set_member_role, "make {node_id} a {role}"),

@@ -17,6 +17,7 @@ from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
@@ -57,6 +58,7 @@ class Delta:
     networks: tuple[Network, ...] = ()
     http_entries: tuple[HttpEntry, ...] = ()
     certificates: tuple[Certificate, ...] = ()
+    images: tuple[Image, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

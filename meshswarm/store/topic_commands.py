@@ -1,6 +1,7 @@
 """Unite the commands that are defined in the modules of their topics."""
 
 from meshswarm.store.entry_commands import EntryCommand
+from meshswarm.store.image_commands import ImageCommand
 from meshswarm.store.lock_commands import LockCluster, UnlockCluster
 from meshswarm.store.member_commands import (
     BeginAnew,
@@ -40,4 +41,5 @@ TopicCommand = (
     | PutNetwork
     | ForgetNetwork
     | EntryCommand
+    | ImageCommand
 )

@@ -19,6 +19,7 @@ from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
+from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
@@ -56,6 +57,7 @@ class Table(Enum):
     NETWORKS = "networks"
     HTTP_ENTRIES = "http_entries"
     CERTIFICATES = "certificates"
+    IMAGES = "images"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -114,6 +116,8 @@ class View:
     http_entries: Map[str, HttpEntry] = Map()
     """Empty, or one row with the key `ENTRY`."""
     certificates: Map[str, Certificate] = Map()
+    images: Map[str, Image] = Map()
+    """By digest."""
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -245,7 +249,9 @@ def task_order(task: Task) -> tuple[int, str, int, str]:
 
 # --- from rows ----------------------------------------------------------------------------------
 
-PlainRow = HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate
+PlainRow = (
+    HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate | Image
+)
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
 Row = (
@@ -283,6 +289,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NETWORKS: PlainTable(Network, attrgetter("name")),
     Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
     Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
+    Table.IMAGES: PlainTable(Image, attrgetter("digest")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 

@@ -1,0 +1,146 @@
+"""Carry out commands about the cluster's images."""
+
+import re
+from collections import Counter
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.model.image import (
+    DIGEST,
+    OWN_REGISTRY,
+    Image,
+    ImageName,
+    familiar,
+    repository_of,
+    short,
+)
+from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
+from meshswarm.store.image_rows import pinned_digests, users_of
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_IMAGES = 1_000
+"""How many images the cluster may have. Further pushes are refused."""
+
+MAX_LAYERS = 256
+"""How many layers an image may have. Engines allow fewer."""
+
+MAX_NAMES = 100
+"""How many names an image has at most. A further name takes the place of the oldest one."""
+
+KEPT_UNUSED = 10
+"""How many images of one repository are kept although no service, job or rollback needs them."""
+
+GRACE_MS = 6 * 3_600_000
+"""How long an image without a name is kept, so that its push or deploy can end."""
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]{0,383}")
+
+
+def check_name(name: str) -> None:
+    """Raise `Invalid` unless an image can be pushed under this name."""
+    if not _NAME.fullmatch(name) or name.startswith(("sha256:", f"{OWN_REGISTRY}/")):
+        raise Invalid(
+            f"cannot push an image under the name {name!r:.100}",
+            hint="give it a name such as app:1 with `docker tag`",
+        )
+
+
+def put_image(transaction: Transaction, command: PutImage) -> Effects:
+    """Write an image's row, and delete those of outdated images."""
+    view, manifest = transaction.view, command.manifest
+    if len(manifest.layers) > MAX_LAYERS:
+        raise Invalid(f"the image has {len(manifest.layers)} layers; the limit is {MAX_LAYERS}")
+    are_valid = all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in manifest.blobs())
+    if not are_valid or not re.fullmatch(r"\w{0,32}/\w{0,32}", manifest.platform):
+        raise Invalid("the image's manifest has an invalid digest, size or platform")
+    digest, outdated = manifest.digest, _outdated(view)
+    if digest not in view.images and len(view.images) - len(outdated) >= MAX_IMAGES:
+        message = f"the cluster has {MAX_IMAGES} images, its limit"
+        raise Invalid(message, hint="meshswarm image ls, then meshswarm image rm IMAGE")
+    row = view.images.get(digest) or Image(digest=digest, manifest=manifest)
+    nodes = tuple(one for one in dict.fromkeys((*command.nodes, *row.nodes)) if one in view.nodes)
+    for old in outdated:
+        if old != digest:
+            transaction.drop_row(Table.IMAGES, old)
+    transaction.put_row(Table.IMAGES, digest, evolve(row, nodes=nodes, pushed_at_ms=view.clock_ms))
+    return ()
+
+
+def _outdated(view: View) -> list[str]:
+    """Return the unused images that have no name, or many newer ones in their repository."""
+    pinned, newer, outdated = pinned_digests(view), Counter[tuple[str, str]](), []
+    for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest)):
+        if image.digest in pinned:
+            continue
+        current = [one for one in image.names if one.is_current]
+        # Images that lost their name count apart, so that they never push out a named one.
+        series = {(repository_of(one.name), one.stack) for one in current}
+        series = series or {(one.name, one.stack) for one in image.names}
+        newer.update(series)
+        is_surplus = bool(series) and all(newer[one] > KEPT_UNUSED for one in series)
+        if is_surplus or (not current and view.clock_ms - image.pushed_at_ms > GRACE_MS):
+            outdated.append(image.digest)
+    return outdated
+
+
+def name_image(transaction: Transaction, command: NameImage) -> Effects:
+    """Move a name to an image."""
+    view, name, stack = transaction.view, familiar(command.name), command.stack
+    check_name(name)
+    row = view.images.get(command.digest)
+    if row is None:
+        raise NotFound(f"there is no image {short(command.digest)}", hint="push it again")
+    names = [one for one in row.names if (one.name, one.stack) != (name, stack)]
+    if len(names) >= MAX_NAMES:
+        oldest = next((one for one in names if stack in ("", one.stack)), None)
+        if oldest is None:
+            raise Invalid(f"image {short(row.digest)} has {MAX_NAMES} names, its limit")
+        names.remove(oldest)
+    before = _holder(view, name, stack)
+    if before is not None and before is not row:
+        transaction.put_row(Table.IMAGES, before.digest, _without(before, name, stack))
+    source_id = command.source_id if DIGEST.fullmatch(command.source_id) else ""
+    names.append(ImageName(name=name, stack=stack, source_id=source_id, pushed_at=view.index))
+    transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=tuple(names)))
+    return ((name, "created" if before is None else "unchanged" if before is row else "updated"),)
+
+
+def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
+    """Remove names of an image, and its row if nothing needs it."""
+    view, name, stack = transaction.view, familiar(command.name), command.stack
+    if not stack and (row := view.images.get(name)) is not None:
+        row = evolve(row, names=tuple(evolve(one, is_current=False) for one in row.names))
+    elif (row := _holder(view, name, stack)) is not None:
+        row = _without(row, name, stack)
+    else:
+        raise NotFound(f"the cluster has no image {name!r:.100}", hint="meshswarm image ls")
+    is_named = any(one.is_current for one in row.names)
+    if not is_named and (users := users_of(view, row.digest)):
+        raise Conflict(
+            f"image {name} is used by {', '.join(users)}",
+            hint="give them another image, or remove them first",
+        )
+    if is_named or row.digest in pinned_digests(view):
+        transaction.put_row(Table.IMAGES, row.digest, row)
+        return ((name, "untagged" if is_named else "untagged, and kept for rollbacks"),)
+    transaction.drop_row(Table.IMAGES, row.digest)
+    return ((name, "removed"),)
+
+
+def _holder(view: View, name: str, stack: str) -> Image | None:
+    for image in view.images.values():
+        if any(one.is_current and (one.name, one.stack) == (name, stack) for one in image.names):
+            return image
+    return None
+
+
+def _without(image: Image, name: str, stack: str) -> Image:
+    names = (
+        evolve(one, is_current=False) if (one.name, one.stack) == (name, stack) else one
+        for one in image.names
+    )
+    return evolve(image, names=tuple(names))

@@ -1,0 +1,39 @@
+"""Define the commands about the cluster's images. They belong to `store.commands.Simple`."""
+
+from attrs import frozen
+
+from meshswarm.ids import NodeId
+from meshswarm.model.image import Manifest
+
+
+@frozen(kw_only=True)
+class PutImage:
+    """Describe an image whose bytes are about to go to `nodes`, and forget outdated images."""
+
+    manifest: Manifest
+    nodes: tuple[NodeId, ...]
+
+
+@frozen(kw_only=True)
+class NameImage:
+    """Let a name mean this image in later deploys: of one stack, or of all if `stack` is empty."""
+
+    digest: str
+    name: str
+    stack: str = ""
+    source_id: str = ""
+
+
+@frozen(kw_only=True)
+class RemoveImage:
+    """Remove a name, or with a digest as `name` all names of that image.
+
+    Refused if a service or job would lose the image that it runs. An image without a name stays
+    for as long as a rollback can need it.
+    """
+
+    name: str
+    stack: str = ""
+
+
+ImageCommand = PutImage | NameImage | RemoveImage

@@ -1,0 +1,56 @@
+"""Look up the cluster's images: by name, by their users, and the nodes that can have them."""
+
+from collections.abc import Iterator
+
+from meshswarm.model.image import Image, familiar
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.store.view import View
+
+KEEPERS = 2
+"""How many nodes keep all layers of an image, for nodes that need the image later."""
+
+
+def image_named(view: View, name: str, stack: str | None) -> Image | None:
+    """Return the image that was last pushed under a name, for this stack or for all stacks."""
+    if "@" in name:
+        return view.images.get(name.partition("@")[2])
+    wanted = familiar(name)
+    pushes = [
+        (one.pushed_at, image.digest)
+        for image in view.images.values()
+        for one in image.names
+        if one.is_current and one.name == wanted and one.stack in ("", stack)
+    ]
+    return view.images[max(pushes)[1]] if pushes else None
+
+
+def users_of(view: View, digest: str) -> list[str]:
+    """Return the names of the services and jobs whose present spec has this digest."""
+    return sorted(name for name, task in _present_specs(view) if task.image_digest == digest)
+
+
+def pinned_digests(view: View) -> set[str]:
+    """Return the digests that services, jobs and kept revisions run."""
+    kept = (one.task for numbered in view.revisions.values() for one in numbered.values())
+    present = (task for _, task in _present_specs(view))
+    return {task.image_digest for task in (*kept, *present)} - {""}
+
+
+def _present_specs(view: View) -> Iterator[tuple[str, TaskSpec]]:
+    for service in view.services.values():
+        run = view.runs.get(service.id)
+        if run is None or run.job_id is None:
+            yield service.spec.name, service.spec.task
+    for job in view.jobs.values():
+        yield job.spec.name, job.spec.service.task
+
+
+def engine_nodes(view: View) -> list[Node]:
+    """Return the nodes that are up and have an engine. Managers come first: they need no relay."""
+    nodes = (
+        node
+        for node in view.sorted_nodes()
+        if node.state is not NodeState.DOWN and RuntimeKind.DOCKER in node.description.runtimes
+    )
+    return sorted(nodes, key=lambda node: node.role is not NodeRole.MANAGER)
