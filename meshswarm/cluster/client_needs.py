@@ -34,6 +34,7 @@ NEEDS: Mapping[str, Need] = {
     "reaches": Need(ADMIN, "connecting managers to a node"),
     "read": Need(VIEW),
     "read.old": Need(VIEW),
+    "registry.resolve": Need(DEPLOY, "asking registries"),
     "rows": Need(VIEW),
     "seal": Need(DEPLOY, "storing secrets"),
     "stats": Need(VIEW),
@@ -46,6 +47,7 @@ TABLE_NEEDS: Mapping[Table, Need] = {
     Table.SECRETS: Need(DEPLOY, "listing secrets"),
     Table.SECRETS_KEYS: Need(DEPLOY, "listing secrets"),
     Table.KEPT_FILES: Need(DEPLOY, "listing earlier secrets"),
+    Table.REGISTRY_LOGINS: Need(DEPLOY, "listing logins for registries"),
     Table.JOIN_TOKENS: Need(ADMIN, "listing join tokens"),
 }
 """The tables that are not for everybody. Contents of secrets are encrypted in them."""

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any
 
-from attrs import Factory, field, frozen
+from attrs import Factory, evolve, field, frozen
 from attrs.validators import and_, ge, gt, le, optional
 
 from meshswarm.ids import ServiceId, Version
@@ -191,6 +191,8 @@ class TaskSpec:
     image_digest: str = ""
     """The digest to which `image` was resolved at the deploy: that of an image of the cluster, or a
     registry's. With "" each node resolves the name itself."""
+    resolved_image: str = ""
+    """The name that `image_digest` belongs to. A spec with another `image` loses the digest."""
     unset_variables: tuple[str, ...] = ()
     """Variables of the image that the container does not get. `environment` wins."""
     port_variables: Mapping[str, int] = Factory(dict)
@@ -200,6 +202,13 @@ class TaskSpec:
     def __attrs_post_init__(self) -> None:
         if len({self.network_service, self.pid_service, self.ipc_service} - {None}) > 1:
             raise ValueError("a task can share the namespaces of one other service only")
+        if self.resolved_image and (self.resolved_image != self.image or not self.image_digest):
+            object.__setattr__(self, "image_digest", "")
+            object.__setattr__(self, "resolved_image", "")
+
+    def pinned(self, digest: str) -> "TaskSpec":
+        """Return the spec with this digest for its present image; with "", without a digest."""
+        return evolve(self, image_digest=digest, resolved_image=self.image or "")
 
     def host_port(self, port: Port) -> int:
         """Return the port of its node that the task takes for itself alone; 0 if none is fixed."""

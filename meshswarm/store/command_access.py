@@ -17,7 +17,13 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
-from meshswarm.store import commands, image_commands, job_commands, volume_commands
+from meshswarm.store import (
+    commands,
+    image_commands,
+    job_commands,
+    registry_commands,
+    volume_commands,
+)
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
@@ -139,6 +145,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield Touched("config", name)
         case commands.PutSecret(name=name) | commands.RemoveSecret(name=name):
             yield Touched("secret", name)
+        case registry_commands.PutRegistryLogin() | registry_commands.RemoveRegistryLogin():
+            yield Touched("a registry's", "login")
         case commands.UseNewest(kind=kind, name=name):
             yield Touched(kind.value, name)
             for service_id in services_using(view, kind, name):

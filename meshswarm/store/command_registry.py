@@ -20,6 +20,7 @@ from meshswarm.store import (
     member_commands,
     network_commands,
     node_commands,
+    registry_commands,
     volume_commands,
 )
 from meshswarm.store.handlers import (
@@ -34,6 +35,7 @@ from meshswarm.store.handlers import (
     networks,
     nodes,
     placements,
+    registries,
     restored,
     rollouts,
     runs,
@@ -136,6 +138,12 @@ REGISTRY: Mapping[type, Row] = {
     member_commands.RevokeJoinToken: Row(members.revoke_join_token, "revoke join token {token_id}"),
     lock_commands.LockCluster: Row(locks.lock_cluster, "lock the cluster with key {key_id}"),
     lock_commands.UnlockCluster: Row(locks.unlock_cluster, "unlock the cluster"),
+    registry_commands.PutRegistryLogin: Row(
+        registries.put_login, lambda c, _: f"store the login for {c.login.host}", needs=DEPLOY
+    ),
+    registry_commands.RemoveRegistryLogin: Row(
+        registries.remove_login, "remove the login for {host}", needs=DEPLOY
+    ),
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
     entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
     # Managers

@@ -22,6 +22,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
@@ -58,6 +59,7 @@ class Delta:
     networks: tuple[Network, ...] = ()
     http_entries: tuple[HttpEntry, ...] = ()
     certificates: tuple[Certificate, ...] = ()
+    registry_logins: tuple[RegistryLogin, ...] = ()
     images: tuple[Image, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""

@@ -17,6 +17,7 @@ from meshswarm.store.member_commands import (
 )
 from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.registry_commands import RegistryCommand
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 
 TopicCommand = (
@@ -40,6 +41,7 @@ TopicCommand = (
     | NumberNode
     | PutNetwork
     | ForgetNetwork
+    | RegistryCommand
     | EntryCommand
     | ImageCommand
 )

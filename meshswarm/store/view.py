@@ -24,6 +24,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
@@ -57,6 +58,7 @@ class Table(Enum):
     NETWORKS = "networks"
     HTTP_ENTRIES = "http_entries"
     CERTIFICATES = "certificates"
+    REGISTRY_LOGINS = "registry_logins"
     IMAGES = "images"
 
     __hash__ = object.__hash__
@@ -116,6 +118,7 @@ class View:
     http_entries: Map[str, HttpEntry] = Map()
     """Empty, or one row with the key `ENTRY`."""
     certificates: Map[str, Certificate] = Map()
+    registry_logins: Map[str, RegistryLogin] = Map()
     images: Map[str, Image] = Map()
     """By digest."""
 
@@ -250,7 +253,15 @@ def task_order(task: Task) -> tuple[int, str, int, str]:
 # --- from rows ----------------------------------------------------------------------------------
 
 PlainRow = (
-    HeldVolumes | Member | JoinToken | ClusterLock | Network | HttpEntry | Certificate | Image
+    HeldVolumes
+    | Member
+    | JoinToken
+    | ClusterLock
+    | Network
+    | HttpEntry
+    | Certificate
+    | RegistryLogin
+    | Image
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -289,6 +300,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NETWORKS: PlainTable(Network, attrgetter("name")),
     Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
     Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
+    Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
     Table.IMAGES: PlainTable(Image, attrgetter("digest")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

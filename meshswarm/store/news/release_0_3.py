@@ -2,9 +2,11 @@
 
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.service import TaskSpec
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.news.news import News
+from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.view import Table
 
 NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
@@ -13,4 +15,9 @@ NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})
 NEWS |= News(
     classes=frozenset({Blob, Manifest, ImageName, Image, PutImage, NameImage, RemoveImage}),
     tables=frozenset({Table.IMAGES}),
+)
+NEWS |= News(
+    classes=frozenset({RegistryLogin, PutRegistryLogin, RemoveRegistryLogin}),
+    attributes={TaskSpec: frozenset({"resolved_image"})},
+    tables=frozenset({Table.REGISTRY_LOGINS}),
 )

@@ -1,0 +1,122 @@
+"""Define registries: their names, the cluster's logins, and the questions that nodes answer."""
+
+import re
+from enum import Enum
+
+from attrs import field, frozen
+
+from meshswarm.errors import Invalid
+from meshswarm.ids import Version
+from meshswarm.model.service import RuntimeKind, TaskSpec
+
+HUB = "docker.io"
+
+LOGIN, RESOLVE = "registry.login", "registry.resolve"
+"""Calls to a manager: an agent's for a login, and a client's for the digest of a tag."""
+
+COPIES, DIGEST, CHECK = "registry.copies", "registry.digest", "registry.check"
+"""Calls to an agent: for its engine's images, for the digest of a tag, and to try a login."""
+
+ASK_S = 5.0
+"""How long a registry may take to name the digest of a tag."""
+
+CHECK_S = 20.0
+"""How long a registry may take to check a login."""
+
+_HUB_NAMES = (HUB, "index.docker.io", "registry-1.docker.io")
+_HOST = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}|\[[0-9a-f:]{2,39}\])(:[0-9]{1,5})?")
+
+
+@frozen(kw_only=True)
+class Credentials:
+    """What opens a registry: a user's name and password, or an identity token."""
+
+    username: str = ""
+    password: str = field(default="", repr=False)
+    identity_token: str = field(default="", repr=False)
+
+
+@frozen(kw_only=True)
+class RegistryLogin:
+    """The cluster's login for one registry."""
+
+    host: str
+    username: str
+    sealed: bytes = field(repr=False)
+    """The `Credentials`, encrypted like a secret with the name `sealed_name(host)`."""
+    digest: bytes
+    key_id: str
+    updated_at_ms: int = 0
+    version: Version = Version(0)
+
+
+class Verdict(Enum):
+    """How a registry has answered."""
+
+    ACCEPTED = "accepted"
+    DENIED = "denied"
+    UNKNOWN_IMAGE = "unknown image"
+    NO_ANSWER = "no answer"
+
+
+@frozen
+class RegistryAnswer:
+    """The result of a question to a registry."""
+
+    verdict: Verdict
+    message: str = ""
+    digest: str = ""
+
+
+@frozen(kw_only=True)
+class EngineCopy:
+    """The image that a node's engine has under a name."""
+
+    digests: tuple[str, ...] = ()
+    """Its digests in the name's repository; empty if it was built or loaded on the host."""
+    is_pulled: bool = False
+    """Whether it surely is from the registry. A containerd store gives any image a digest."""
+    created_ms: int = 0
+
+
+def sealed_name(host: str) -> str:
+    """Return the name to which a sealed login is bound. No secret can have this name."""
+    return f"registry/{host}"
+
+
+def host_of(text: str) -> str:
+    """Return the registry that a user means by a host or URL. Raises `Invalid`."""
+    host = re.sub(r"^https?://", "", text.lower()).partition("/")[0]
+    if not _HOST.fullmatch(host) or not _is_host(host):
+        # The text is not repeated: it may be a URL with a password.
+        raise Invalid(
+            "this is not the host of a registry",
+            hint="name it as images do: docker.io, ghcr.io, registry.example.org:5000",
+        )
+    return HUB if host in _HUB_NAMES else host
+
+
+def repository_of(image: str) -> str:
+    """Return an image's full name without tag and digest: `docker.io/library/nginx`."""
+    name = re.sub(r":[^/:]*$", "", image.partition("@")[0])
+    first, slash, rest = name.partition("/")
+    host, path = (first.lower(), rest) if slash and _is_host(first) else (HUB, name)
+    if host not in _HUB_NAMES:
+        return f"{host}/{path}"
+    return f"{HUB}/{path}" if "/" in path else f"{HUB}/library/{path}"
+
+
+def registry_of(image: str) -> str:
+    """Return the host from which an image is pulled."""
+    return repository_of(image).partition("/")[0]
+
+
+def may_pull(task: TaskSpec) -> bool:
+    """Return whether the task has an image that may be pulled."""
+    has_image = task.runtime is RuntimeKind.DOCKER and bool(task.image)
+    return has_image and task.pull_policy not in ("never", "build")
+
+
+def _is_host(word: str) -> bool:
+    """Return whether the first part of an image's name is a host, by Docker's rule."""
+    return "." in word or ":" in word or word == "localhost"
