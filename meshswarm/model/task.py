@@ -93,6 +93,8 @@ class Reason(Enum):
     """Tasks of smaller priority were asked to make way for this one."""
     PREEMPTED = "preempted"
     """The task made way for one of greater priority."""
+    VOLUME_TRANSFER = "volume_transfer"
+    """The task stops or waits because its volume is moved, restored or backed up."""
     PULLING_IMAGE = "pulling_image"
     IMAGE_NOT_FOUND = "image_not_found"
     PULL_FAILED = "pull_failed"

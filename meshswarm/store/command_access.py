@@ -22,12 +22,14 @@ from meshswarm.store import (
     image_commands,
     job_commands,
     registry_commands,
+    transfer_commands,
     volume_commands,
 )
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
 from meshswarm.store.handlers.files import services_using
+from meshswarm.store.transfer_rows import tasks_using
 from meshswarm.store.view import View
 from meshswarm.store.volume_rows import name_for
 
@@ -158,6 +160,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             | job_commands.RemoveJob(job_id=job_id)
         ):
             yield from _job_by_id(job_id, view)
+        case transfer_commands.BeginTransfer() | transfer_commands.CancelTransfer():
+            yield from _of_transfer(command, view)
         case volume_commands.ForgetVolumes(names=names):
             yield from (Touched("volume", name) for name in names)
         case _:
@@ -188,6 +192,18 @@ def _job_by_id(job_id: JobId, view: View) -> Iterator[Touched]:
     job = view.jobs.get(job_id)
     if job is not None:
         yield Touched("job", job.spec.name, job.spec.stack)
+
+
+def _of_transfer(
+    command: transfer_commands.BeginTransfer | transfer_commands.CancelTransfer, view: View
+) -> Iterator[Touched]:
+    """Yield the volumes, and the services that would be stopped."""
+    if isinstance(command, transfer_commands.BeginTransfer):
+        yield from (Touched("volume", name) for name in command.names)
+        for task in tasks_using(view, command.source, command.names):
+            yield service_named(task.service_name, view)
+    elif (row := view.volume_transfers.get(command.id)) is not None:
+        yield from (Touched("volume", name) for name in row.names)
 
 
 def _of_stack(spec: StackSpec, view: View) -> Iterator[Touched]:

@@ -21,6 +21,7 @@ from meshswarm.store import (
     network_commands,
     node_commands,
     registry_commands,
+    transfer_commands,
     volume_commands,
 )
 from meshswarm.store.handlers import (
@@ -39,6 +40,7 @@ from meshswarm.store.handlers import (
     restored,
     rollouts,
     runs,
+    transfers,
     users,
     volumes,
 )
@@ -128,6 +130,10 @@ REGISTRY: Mapping[type, Row] = {
     ),
     image_commands.NameImage: Row(images.name_image, "push image {name}", needs=DEPLOY),
     image_commands.RemoveImage: Row(images.remove_image, "remove image {name}", needs=DEPLOY),
+    transfer_commands.BeginTransfer: Row(
+        transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
+    ),
+    transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
     member_commands.PutClientKey: Row(members.put_client_key, say.put_client_key),
     member_commands.SetMemberRole: Row(members.set_member_role, "make {node_id} a {role}"),
@@ -170,6 +176,12 @@ REGISTRY: Mapping[type, Row] = {
     # Agents
     commands.RegisterNode: Row(agents.register_node, say.register_node),
     commands.ReportTasks: Row(agents.report_tasks, say.report_tasks),
+    transfer_commands.ClaimTransfer: Row(
+        transfers.claim, "{node_id} begins {phase} for transfer {id}"
+    ),
+    transfer_commands.ReportTransfer: Row(
+        transfers.report, "{node_id} reports on {phase} for transfer {id}"
+    ),
     node_commands.AnnounceRestart: Row(
         agents.announce_restart,
         lambda c, view: (
@@ -201,6 +213,7 @@ REGISTRY: Mapping[type, Row] = {
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
     ),
+    transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,

@@ -28,6 +28,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import PLAIN_TABLES, Key, Table, View
 from meshswarm.store.view_encoding import decode_view
@@ -53,6 +54,7 @@ class Delta:
     runs: tuple[Run, ...] = ()
     jobs: tuple[Job, ...] = ()
     held_volumes: tuple[HeldVolumes, ...] = ()
+    volume_transfers: tuple[VolumeTransfer, ...] = ()
     members: tuple[Member, ...] = ()
     join_tokens: tuple[JoinToken, ...] = ()
     cluster_locks: tuple[ClusterLock, ...] = ()

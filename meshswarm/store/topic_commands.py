@@ -18,11 +18,13 @@ from meshswarm.store.member_commands import (
 from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.registry_commands import RegistryCommand
+from meshswarm.store.transfer_commands import TransferCommand
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 
 TopicCommand = (
     HoldVolumes
     | ForgetVolumes
+    | TransferCommand
     | ForgetNode
     | AnnounceRestart
     | RecordNodeEvent

@@ -30,6 +30,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookup import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
 
@@ -60,6 +61,7 @@ class Table(Enum):
     CERTIFICATES = "certificates"
     REGISTRY_LOGINS = "registry_logins"
     IMAGES = "images"
+    VOLUME_TRANSFERS = "volume_transfers"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -109,6 +111,7 @@ class View:
     jobs: Map[JobId, Job] = Map()
     held_volumes: Map[str, HeldVolumes] = Map()
     """By `SERVICE.SLOT`."""
+    volume_transfers: Map[str, VolumeTransfer] = Map()
     members: Map[NodeId, Member] = Map()
     """Every key that may connect, and those that never may again."""
     join_tokens: Map[str, JoinToken] = Map()
@@ -262,6 +265,7 @@ PlainRow = (
     | Certificate
     | RegistryLogin
     | Image
+    | VolumeTransfer
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -302,6 +306,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
     Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
     Table.IMAGES: PlainTable(Image, attrgetter("digest")),
+    Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 

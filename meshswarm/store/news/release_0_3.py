@@ -1,12 +1,17 @@
 """List the additions of release 0.3, topic by topic."""
 
+from typing import get_args
+
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Reason
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.news.news import News
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.transfer_commands import TransferCommand
 from meshswarm.store.view import Table
 
 NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
@@ -20,4 +25,10 @@ NEWS |= News(
     classes=frozenset({RegistryLogin, PutRegistryLogin, RemoveRegistryLogin}),
     attributes={TaskSpec: frozenset({"resolved_image"})},
     tables=frozenset({Table.REGISTRY_LOGINS}),
+)
+
+NEWS |= News(
+    classes=frozenset({VolumeTransfer, *get_args(TransferCommand)}),
+    members={Reason: frozenset({"VOLUME_TRANSFER"})},
+    tables=frozenset({Table.VOLUME_TRANSFERS}),
 )

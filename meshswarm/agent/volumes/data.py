@@ -1,0 +1,242 @@
+"""Read a volume as a tar stream, and write such a stream into a volume.
+
+The members are named `./PATH`, and the first is the volume's own folder. An agent that can reach
+the engine's folders uses `folders`; any other uses the engine's archive API.
+"""
+
+import asyncio
+import os
+import shutil
+import socket
+import tarfile
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.volumes import folders
+from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.ids import ClusterId, NodeId
+from meshswarm.model.task import Reason
+
+if TYPE_CHECKING:
+    from meshswarm.agent.runtimes.docker.volume_engine import VolumeEngine
+
+T = TypeVar("T")
+
+PIECE_BYTES = 256 << 10
+
+MAX_STREAMS = 8
+"""How many volumes a node reads or writes at once. Further streams are refused."""
+
+_END = bytes(2 * tarfile.BLOCKSIZE)
+
+
+class VolumeData:
+    """The data of the volumes in the engine at `host`. All errors are `MeshswarmError`s."""
+
+    def __init__(self, host: str, cluster_id: ClusterId, node_id: NodeId, node_name: str) -> None:
+        self._host, self._ids, self.node_name = host, (cluster_id, node_id), node_name
+        self._calls = Calls("volume", MAX_STREAMS)
+        self._connecting = asyncio.Lock()
+        self._connected: VolumeEngine | None = None
+        self._root: Path | None = None
+        self._streams = 0
+
+    async def labels(self, name: str) -> dict[str, str] | None:
+        """Return the volume's labels; None if there is no such volume."""
+        found = await self._call((await self._engine()).volume, name)
+        return None if found is None else dict(found.get("Labels") or {})
+
+    async def create(self, name: str, labels: Mapping[str, str]) -> None:
+        """Create a volume, unless it exists."""
+        await self._call((await self._engine()).make_volume, name, labels)
+
+    async def remove(self, name: str) -> None:
+        """Remove a volume, if it exists, and the ended containers of tasks that mount it."""
+        engine = await self._engine()
+        for container in await self.check_unused(name):
+            await self._call(engine.remove, container)
+        await self._call(engine.drop_volume, name)
+        if await self.labels(name) is not None:
+            raise Unavailable(f"{name} on {self.node_name} is still in use")
+
+    async def check_unused(self, name: str, *, may_run: bool = False) -> list[str]:
+        """Return the containers of this node's tasks that mount the volume.
+
+        :raises Conflict: if another container mounts it.
+        :raises Unavailable: if one of the tasks runs, unless they `may_run`.
+        """
+        engine = await self._engine()
+        return await self._call(engine.tasks_mounting, name, may_run)
+
+    async def check_plain(self, name: str) -> None:
+        """Raise unless the volume exists, and its data lies in the engine's own folder."""
+        if not _is_plain(await self._inspect(name)):
+            raise Invalid(
+                f"{name} on {self.node_name} has a driver or options that keep its data outside "
+                "the engine"
+            )
+
+    async def size(self, name: str) -> int | None:
+        """Return the volume's size in bytes; None if only the engine can reach its folder."""
+        folder = await self._folder(name)
+        return None if folder is None else await self._call(folders.size_of, folder)
+
+    async def room(self) -> int | None:
+        """Return the free bytes for volumes; None if only the engine can reach their folder."""
+        await self._engine()
+        return self._root and (await self._call(shutil.disk_usage, self._root)).free
+
+    @asynccontextmanager
+    async def reading(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Yield the pieces of the volume's archive. They end with an error unless it is whole."""
+        engine, folder = await self._engine(), await self._folder(name)
+        pack = partial(folders.pack, folder) if folder else partial(engine.pack, name)
+
+        async def pieces() -> AsyncIterator[bytes]:
+            tail = b""
+            while piece := await _receive(ours):
+                tail = _tail(tail, piece)
+                yield piece
+            await asyncio.shield(packed)
+            if tail != _END:
+                raise Unavailable(f"the archive of {name} on {self.node_name} is cut off")
+
+        async with self._stream(pack, f"cannot read {name}") as (ours, packed):
+            yield pieces()
+
+    async def write(self, name: str, pieces: AsyncIterable[bytes]) -> None:
+        """Unpack an archive into an empty volume, and wait until the data is on the disk."""
+        engine, folder = await self._engine(), await self._folder(name)
+
+        def unpack(source: socket.socket) -> None:
+            if folder is not None:
+                folders.unpack(folder, source)
+            else:
+                engine.unpack(name, source)
+                os.sync()
+            while source.recv(PIECE_BYTES):  # the padding after the archive's end
+                pass
+
+        loop, tail = asyncio.get_running_loop(), b""
+        async with self._stream(unpack, f"cannot write {name}") as (ours, unpacked):
+            with suppress(ConnectionError):  # `unpacked` has the reason
+                async for piece in pieces:
+                    tail = _tail(tail, piece)
+                    await loop.sock_sendall(ours, piece)
+                    await asyncio.sleep(0)
+                ours.shutdown(socket.SHUT_WR)
+            await asyncio.shield(unpacked)
+        if tail != _END:
+            raise Invalid(f"the archive for {name} is cut off")
+
+    async def replace(self, name: str, staged: str) -> None:
+        """Give an unused volume the content of `staged`. An interrupted call can be repeated."""
+        source, labels = await self._folder(staged), await self.labels(name) or {}
+        await self.check_unused(name)
+        if source is None:  # the engine cannot delete single files
+            await self.remove(name)
+        await self.create(name, labels)
+        if source is not None and (folder := await self._folder(name)) is not None:
+            await self._call(folders.replace, folder, source)
+            return
+        async with self.reading(staged) as pieces:
+            await self.write(name, pieces)
+
+    @asynccontextmanager
+    async def _stream(
+        self, work: Callable[[socket.socket], None], failure: str
+    ) -> AsyncIterator[tuple[socket.socket, asyncio.Future[None]]]:
+        """Run `work` in a thread with one end of a connection; yield the other, and the result.
+
+        The work has ended when the block is left, so it cannot disturb a later attempt.
+        """
+        if self._streams >= MAX_STREAMS:
+            raise Unavailable(f"{self.node_name} is copying {MAX_STREAMS} volumes, the limit")
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
+        for end in (ours, theirs):
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * PIECE_BYTES)
+
+        def run() -> None:
+            with theirs, _translated(f"{failure} on {self.node_name}"):
+                work(theirs)
+
+        thread = ThreadPoolExecutor(1, "volume stream")
+        done = asyncio.wrap_future(thread.submit(run))
+        thread.shutdown(wait=False)
+        self._streams += 1
+        try:
+            yield ours, done
+        finally:
+            self._streams -= 1
+            with ours, suppress(Conflict, Unavailable):  # the block has seen or caused the error
+                ours.shutdown(socket.SHUT_RDWR)
+                await done
+
+    async def _inspect(self, name: str) -> dict[str, Any]:
+        found = await self._call((await self._engine()).volume, name)
+        if found is None:
+            raise NotFound(f"{self.node_name} has no volume {name}", hint="meshswarm volume ls")
+        return found
+
+    async def _folder(self, name: str) -> Path | None:
+        found = await self._inspect(name)
+        return Path(found["Mountpoint"]) if self._root and _is_plain(found) else None
+
+    async def _engine(self) -> "VolumeEngine":
+        async with self._connecting:
+            if self._connected is None:
+                self._connected = await self._call(self._connect)
+            return self._connected
+
+    def _connect(self) -> "VolumeEngine":
+        from meshswarm.agent.runtimes.docker.volume_engine import VolumeEngine
+
+        engine = VolumeEngine(self._host, 2 * MAX_STREAMS, *self._ids)
+        engine.remove_helpers()
+        self._root = engine.visible_root() if folders.is_possible() else None
+        return engine
+
+    def close(self) -> None:
+        """Close the connections to the engine. The next call opens new ones."""
+        if self._connected is not None:
+            self._connected.close()
+
+    async def _call(self, work: Callable[..., T], *arguments: object) -> T:
+        with _translated(self.node_name):
+            return await self._calls.finish(work, *arguments)
+
+
+@contextmanager
+def _translated(where: str) -> Iterator[None]:
+    """Raise `Unavailable` for failures that may pass, and `Conflict` for the others."""
+    try:
+        yield
+    except RuntimeFailure as failure:
+        kind = Unavailable if failure.reason is Reason.RUNTIME_UNAVAILABLE else Conflict
+        raise kind(f"{where}: {failure.message}") from failure
+    except (Conflict, OSError, tarfile.TarError) as error:
+        raise Conflict(f"{where}: {error}") from error
+
+
+async def _receive(connection: socket.socket) -> bytes:
+    """Return the next `PIECE_BYTES`, or fewer at the end."""
+    await asyncio.sleep(0)
+    loop, piece = asyncio.get_running_loop(), b""
+    while (left := PIECE_BYTES - len(piece)) and (more := await loop.sock_recv(connection, left)):
+        piece += more
+    return piece
+
+
+def _tail(before: bytes, piece: bytes) -> bytes:
+    return (before + piece[-len(_END) :])[-len(_END) :]
+
+
+def _is_plain(volume: Mapping[str, Any]) -> bool:
+    return volume["Driver"] == "local" and not volume.get("Options")

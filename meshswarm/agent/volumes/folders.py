@@ -1,0 +1,91 @@
+"""Pack and unpack a volume's folder with GNU tar. All functions block.
+
+Unlike the engine's archive API, tar keeps extended attributes, holes and exact times. It unpacks
+only into empty folders, where no link of an earlier archive can lead it outside.
+"""
+
+import os
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+from meshswarm.errors import Conflict
+
+_TAR = (
+    "tar",
+    "--file=-",
+    "--blocking-factor=256",
+    "--numeric-owner",
+    "--xattrs",
+    "--xattrs-include=*",  # with the access control lists
+    "--xattrs-exclude=security.selinux",  # each engine labels its own volumes
+)
+
+FILES_CHANGED = 1
+"""Tar's exit code for a whole archive of files that changed while they were read."""
+
+QUOTED_BYTES = 400
+
+
+def is_possible() -> bool:
+    """Return whether this process may give files to any owner, and the host has GNU tar."""
+    if os.geteuid() != 0 or shutil.which("tar") is None:
+        return False
+    return b"GNU tar" in subprocess.run(["tar", "--version"], capture_output=True).stdout
+
+
+def pack(folder: Path, output: socket.socket) -> None:
+    """Write the folder's archive to `output`."""
+    options = ("--create", "--format=posix", "--sparse", "--warning=none")
+    _run(*_TAR, *options, f"--directory={folder}", ".", stdout=output.fileno(), fine=FILES_CHANGED)
+
+
+def unpack(folder: Path, source: socket.socket) -> None:
+    """Unpack an archive into the empty folder, and wait until all of it is on the disk."""
+    if any(folder.iterdir()):
+        raise Conflict(f"{folder} is not empty")
+    options = ("--extract", "--same-owner", "--same-permissions", "--warning=no-timestamp")
+    said = _run(*_TAR, *options, f"--directory={folder}", stdin=source.fileno())
+    if "Cannot set" in said:  # tar only warns of attributes that the file system refuses
+        raise Conflict(said)
+    sync(folder)
+
+
+def replace(folder: Path, staged: Path) -> None:
+    """Give the folder the content of `staged`. Hard links make this fast and repeatable."""
+    _run("find", f"{folder}/", "-mindepth", "1", "-delete")
+    is_same_disk = folder.stat().st_dev == staged.stat().st_dev
+    _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder))
+    sync(folder)
+
+
+def sync(folder: Path) -> None:
+    """Write everything that the folder's file system has cached to the disk."""
+    _run("sync", "-f", str(folder))
+
+
+def size_of(folder: Path) -> int:
+    """Return how many bytes of the disk the folder takes. Files may vanish meanwhile."""
+    said = subprocess.run(["du", "-sk", f"{folder}/"], capture_output=True).stdout.split()
+    return 1024 * int(said[0]) if said else 0
+
+
+def _run(
+    *argv: str, stdin: int = subprocess.DEVNULL, stdout: int = subprocess.DEVNULL, fine: int = 0
+) -> str:
+    """Run a program, and return its first warnings. `fine` is a further exit code of success."""
+    environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
+    with subprocess.Popen(
+        argv, stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, env=environment
+    ) as process:
+        assert process.stderr is not None
+        said = ""
+        for line in process.stderr:
+            if b"No space left" in line or b"Wrote only" in line:
+                process.kill()  # tar would go on to the end of the archive
+                raise Conflict("the disk is full")
+            said = f"{said} {line.decode(errors='replace')}".strip()[:QUOTED_BYTES]
+    if process.returncode not in (0, fine):
+        raise Conflict(said or f"{argv[0]} ended with code {process.returncode}")
+    return said

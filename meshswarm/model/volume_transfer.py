@@ -1,0 +1,100 @@
+"""Define a transfer: a move, restore or backup of volumes during which their tasks are stopped."""
+
+from enum import Enum
+
+from attrs import field, frozen
+
+from meshswarm.ids import NodeId, Version
+
+WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
+"""The agents' methods. The leader calls the first, and a move's target calls the others."""
+
+
+class TransferKind(Enum):
+    """What happens to the volumes."""
+
+    MOVE = "move"
+    RESTORE = "restore"
+    """The volume gets the content of a staging volume on the same node (`staged_name`)."""
+    BACKUP = "backup"
+    """A client reads the volume."""
+
+
+class TransferPhase(Enum):
+    """How far a transfer is. It never returns to an earlier phase."""
+
+    CHECKING = "checking"
+    """The nodes look for obstacles. Tasks still run, but no new ones start."""
+    STOPPING = "stopping"
+    COPYING = "copying"
+    CLEANING = "cleaning"
+    """The new copy is in use, and the source removes the other one."""
+    UNDOING = "undoing"
+    """The old copy is in use again, and the target removes what it has received."""
+    DONE = "done"
+    FAILED = "failed"
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether it is still undecided which copy will be used."""
+        return self in (TransferPhase.CHECKING, TransferPhase.STOPPING, TransferPhase.COPYING)
+
+    @property
+    def is_over(self) -> bool:
+        """Return whether nothing is left to do."""
+        return self in (TransferPhase.DONE, TransferPhase.FAILED)
+
+    @property
+    def is_failure(self) -> bool:
+        """Return whether the transfer was given up."""
+        return self in (TransferPhase.UNDOING, TransferPhase.FAILED)
+
+
+@frozen(kw_only=True)
+class VolumeTransfer:
+    """A transfer in the store. `source` and `target` differ only in a move."""
+
+    id: str
+    kind: TransferKind
+    names: tuple[str, ...]
+    source: NodeId
+    target: NodeId
+    phase: TransferPhase = TransferPhase.CHECKING
+    attempt: int = 0
+    """How often an agent has begun the work of this phase. Only the last attempt may report."""
+    copied_bytes: int = 0
+    total_bytes: int = 0
+    """The size of the volumes before their tasks stopped; 0 if unknown."""
+    message: str = ""
+    """Why the transfer was given up, or what a successful one could not keep."""
+    obstacle: str = ""
+    """Why the last attempt at this phase failed."""
+    started_at_ms: int = 0
+    advanced_at_ms: int = 0
+    """When the phase began, or data arrived last. Deadlines count from here."""
+    version: Version = field(default=Version(0))
+
+    @property
+    def worker(self) -> NodeId | None:
+        """Return the node whose agent has to do the work of this phase, if any."""
+        is_idle = self.phase.is_over or self.phase is TransferPhase.STOPPING
+        if is_idle or self.kind is TransferKind.BACKUP:
+            return None
+        return self.source if self.phase is TransferPhase.CLEANING else self.target
+
+    @property
+    def can_be_undone(self) -> bool:
+        """Return whether the old data is untouched, and no task has used the new data."""
+        is_replacing = self.kind is TransferKind.RESTORE and self.phase is TransferPhase.COPYING
+        return self.phase.is_open and not is_replacing
+
+    def locks(self, node_id: NodeId) -> bool:
+        """Return whether no task may start with these volumes on the node."""
+        if self.phase.is_open:
+            return node_id in (self.source, self.target)
+        return self.kind is TransferKind.MOVE and node_id == self.worker
+
+
+def staged_name(volume: str, transfer_id: str) -> str:
+    """Return the name of the volume from which a restore takes the new content."""
+    return f"{volume}.restore-{transfer_id}"
