@@ -11,6 +11,7 @@ from typing import assert_never
 from attrs import evolve
 
 from meshswarm.agent.disks.space import DiskSpace
+from meshswarm.agent.disks.watch import DiskWatch
 from meshswarm.agent.entry.feed import EntryFeed
 from meshswarm.agent.epoch_file import EpochFile
 from meshswarm.agent.files import FileStore
@@ -92,8 +93,10 @@ class Agent:
         if wrapping is not None:
             keys = self._lockable = LockableKeys(data_dir, wrapping, root)
         self._space = DiskSpace(settings, identity.name, data_dir)
+        self._disks: DiskWatch | None = None
         if runtimes is None:
             runtimes = make_runtimes(settings, identity, data_dir, root, keys)
+            self._disks = self._disk_watch(endpoint, runtimes, settings, identity)
         self._runtimes = {runtime.kind: runtime for runtime in runtimes}
         self._devices, self._forbidden = settings.devices, settings.forbid
         self._endpoint = endpoint
@@ -145,6 +148,19 @@ class Agent:
             self._traffic.followers.append(feed.follow)
         return feed
 
+    def _disk_watch(
+        self,
+        endpoint: Endpoint,
+        runtimes: Sequence[Runtime],
+        settings: AgentSettings,
+        me: AgentIdentity,
+    ) -> DiskWatch:
+        watch = DiskWatch(self._space, lambda: self.records, lambda: self._session.describe_again())
+        for runtime in runtimes:
+            if runtime.kind is RuntimeKind.DOCKER:
+                watch.serve(endpoint, runtime, settings.docker_host, me)
+        return watch
+
     def _traffic_of(
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
     ) -> Traffic:
@@ -177,6 +193,8 @@ class Agent:
             "agent prober": self._prober.run,
             "agent lock": self._follow_lock,
         }
+        if self._disks is not None:
+            parts["agent disks"] = self._disks.run
         if self._traffic is not None:
             parts["agent network"] = self._traffic.run
             parts["agent entry"] = self._entry.run
@@ -265,6 +283,8 @@ class Agent:
         facts = await self._host.describe(self._runtimes.values(), self._devices, found)
         if self._traffic is not None:
             facts = evolve(facts, wire=await self._traffic.wire(facts.addresses))
+        if self._disks is not None:
+            facts = await self._disks.described(facts)
         return evolve(facts, forbidden=self._forbidden)
 
     def _runtime_of(self, task_id: TaskId) -> Runtime | None:

@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 from meshswarm.cli.output import Row
 from meshswarm.cli.rows import instant, is_restarting, node_name
 from meshswarm.control.node_events import FORGOT, LEADER
+from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
@@ -319,7 +320,7 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
     for one in node.events:
-        if one.event in (LEADER, FORGOT) and one not in known.events:
+        if one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT) and one not in known.events:
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:
         yield _node(node, f"availability {node.availability.value}", now_ms)

@@ -37,6 +37,7 @@ COMMANDS = {
     "logs": "meshswarm.cli.log_command:logs",
     "why": "meshswarm.cli.why:why",
     "rebalance": "meshswarm.cli.rebalance:rebalance",
+    "prune": "meshswarm.cli.disks.commands:prune",
     "simulate": "meshswarm.cli.simulate:simulate",
     "events": "meshswarm.cli.events:events",
     "top": "meshswarm.cli.top:top",

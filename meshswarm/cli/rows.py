@@ -269,7 +269,8 @@ def _state(row: Row) -> str:
 def _node_notes(row: Row) -> str:
     problems = row["network_problems"]
     assert isinstance(problems, list), f"a list, not {problems!r}"
-    return "; ".join(str(one) for one in (row["message"], *problems) if one)
+    disk = f"low on disk space, gets no new images: {row['low_disk']}" if row["low_disk"] else ""
+    return "; ".join(str(one) for one in (row["message"], disk, *problems) if one)
 
 
 def _role(row: Row) -> str:
@@ -309,6 +310,7 @@ def node_row(
         "message": node.message or no_vote,
         "overlay": overlay.transport_of(node).value,
         "network_problems": overlay.troubles(node),
+        "low_disk": node.description.low_disk,
         "since": instant(node.since_ms),
         "held_since": instant(node.held_since_ms),
         "downs": [instant(at_ms) for at_ms in node.downs_ms],

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from meshswarm.cli.complete import complete_node
+from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.listing import Filters, Watch, show_list
 from meshswarm.cli.options import Output, Stale, options_of
 
 if TYPE_CHECKING:
-    from meshswarm.cli.output import Listing
     from meshswarm.client import Client
     from meshswarm.ids import NodeId
     from meshswarm.model.volume import HeldVolumes
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="List the volumes that bind tasks to nodes, or give them up.",
+    help="List, move, back up and remove the volumes of all nodes.",
 )
 
 
@@ -27,21 +27,25 @@ def ls(
     filters: Filters = None,
     watch: Watch = False,
     stale: Stale = False,
+    size_timeout: disks.SizeTimeout = disks.SIZES_S,
     output: Output = None,
 ) -> None:
-    """List the named volumes of tasks, and the nodes that have them.
+    """List the volumes of all nodes, with their services and sizes.
 
-    Volumes that no service uses now are listed too, until `volume forget`.
+    Volumes that no service uses now are listed too, until `volume rm` or `volume prune`.
 
     Example: `meshswarm volume ls --filter node=n1`
     """
-    from meshswarm.store.view import Table
+    from meshswarm.cli.disks.named_volumes import Lister
+    from meshswarm.store.disk_needs import TABLES
 
-    async def make(client: "Client", view: "View") -> "Listing":
-        return listing(view)
+    options = options_of(ctx, output, stale=stale)
+    show_list(options, TABLES, Lister(size_timeout), filters=filters, watch=watch)
 
-    tables = (Table.HELD_VOLUMES, Table.NODES, Table.SERVICES, Table.JOBS)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+app.command("inspect")(disks.inspect_volumes)
+app.command("rm")(disks.remove_volumes)
+app.command("prune")(disks.prune_volumes)
 
 
 @app.command("forget")
@@ -97,56 +101,10 @@ def forget(
     show(options, effects(ask(options, work)))
 
 
-def listing(view: "View") -> "Listing":
-    """List the slots that volumes bind to nodes, by name."""
-    from meshswarm.cli.output import Column, Listing
-
-    rows = [
-        _row(view, row, node_id)
-        for row in sorted(view.held_volumes.values(), key=_order)
-        for node_id in _nodes_of(row)
-    ]
-    return Listing(
-        columns=(
-            Column("NAME", "name", is_kept=True),
-            Column("VOLUMES", "volumes", is_kept=True),
-            Column("NODE", "node", is_kept=True),
-            Column("NODE STATE", "node_state"),
-            Column("SERVICE", lambda row: "exists" if row["service_exists"] else "removed"),
-            Column("SINCE", "since", is_wide=True),
-        ),
-        rows=rows,
-    )
-
-
-def _order(held: "HeldVolumes") -> tuple[str, int, str]:
-    return (held.service, int(held.slot) if held.slot.isdecimal() else 0, held.slot)
-
-
 def _nodes_of(held: "HeldVolumes") -> "list[NodeId]":
     """Return the nodes that have volumes of the slot: first the one that it used last."""
     others = sorted(set(held.elsewhere.values()))
     return others if held.node_id is None else [held.node_id, *others]
-
-
-def _row(view: "View", held: "HeldVolumes", node_id: "NodeId") -> dict[str, object]:
-    from meshswarm.cli.rows import instant, node_name
-    from meshswarm.store.volume_rows import names_on
-
-    node, is_last = view.nodes.get(node_id), held.node_id == node_id
-    slot = held.slot if held.slot.isdecimal() else node_name(view, node_id)
-    return {
-        "name": f"{held.service}.{slot}",
-        "service": held.service,
-        "volumes": [
-            *sorted(names_on(held, node_id)),
-            *(["unnamed"] if held.unnamed_of and is_last else []),
-        ],
-        "node": node_name(view, node_id),
-        "node_state": "removed" if node is None else node.state.value,
-        "service_exists": held.service in view.service_ids or held.service in view.job_ids,
-        "since": instant(held.since_ms) if is_last else None,
-    }
 
 
 def _node_id(view: "View", text: str) -> "NodeId":

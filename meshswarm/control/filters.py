@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from attrs import frozen
 
 from meshswarm.control.loads import Load, shunned_by
+from meshswarm.control.low_disks import cannot_get_image
 from meshswarm.control.port_clashes import needs_forwarding, taken_port
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
 from meshswarm.model.placement import Affinity
@@ -142,6 +143,13 @@ def forwards_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
     )
 
 
+def gets_image(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
+    """Refuse a node that lacks the task's image and is too low on disk space to get it."""
+    if not cannot_get_image(node, spec):
+        return None
+    return _has(f"too little disk space to get the image {spec.image}")
+
+
 def has_cpus(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node with fewer unreserved CPUs than the task reserves."""
     wanted = spec.reservations.nano_cpus
@@ -211,6 +219,7 @@ BY_NODE: tuple[tuple[Filter, Callable[[TaskSpec], object]], ...] = (
 it."""
 
 BY_LOAD: tuple[tuple[Filter, Callable[[TaskSpec], object]], ...] = (
+    (gets_image, lambda spec: spec.image),
     (has_cpus, lambda spec: spec.reservations.nano_cpus),
     (has_memory, lambda spec: spec.reservations.memory_bytes),
     (has_devices, lambda spec: spec.devices),
@@ -283,10 +292,8 @@ def filters_by_load(spec: TaskSpec) -> tuple[Filter, ...]:
 
 def filters_by_more(spec: TaskSpec, name: str) -> tuple[Filter, ...]:
     """Return the filters that may refuse a node because it has just got a task of the same kind."""
-    keeps_itself_out = name in shunned_by(spec)
-    return tuple(
-        check for check in filters_by_load(spec) if check is not is_let_in or keeps_itself_out
-    )
+    unmoved = (gets_image,) if name in shunned_by(spec) else (gets_image, is_let_in)
+    return tuple(check for check in filters_by_load(spec) if check not in unmoved)
 
 
 def in_one_sentence(found: Iterable[Refusal]) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from meshswarm.ids import NodeId, Term
+from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import Node, NodeState
 from meshswarm.store.commands import SetNodeState, Simple
 from meshswarm.store.node_commands import RecordNodeEvent
@@ -36,7 +37,8 @@ def _event(node: Node, state: NodeState) -> str:
     """Return the event's name for the node's new state; empty if it is not worth recording."""
     if state is NodeState.SUSPECT:
         return RESTARTING if node.restart_ms else ""
-    last = node.events[-1].event if node.events else ""
+    names = (one.event for one in reversed(node.events))
+    last = next((name for name in names if name not in (DISK_LOW, DISK_OK)), "")
     is_back = node.state is NodeState.DOWN or last == RESTARTING
     return state.value if state is not NodeState.READY or is_back else ""
 

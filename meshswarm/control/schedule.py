@@ -15,6 +15,7 @@ from meshswarm.control.filters import (
     filters_by_load,
     filters_by_more,
     first_refusal,
+    gets_image,
     granted,
     in_one_sentence,
     is_let_in,
@@ -277,7 +278,7 @@ def _place_group(whatif: PassState, group: Group, failures: Counter[NodeId]) -> 
 
     add, score, known = tree.add, standing.score, whatif.loads
     path_of = _path_of(spec)
-    asks_only_to_be_let_in = by_load == (is_let_in,)
+    asks_only_to_be_let_in = by_load in ((is_let_in,), (gets_image, is_let_in))
     # This loop can see thousands of nodes for each of thousands of groups, so it avoids every call
     # that it can.
     for node in _candidates(whatif, group):
@@ -286,7 +287,9 @@ def _place_group(whatif: PassState, group: Group, failures: Counter[NodeId]) -> 
         load = known.get(node.id)
         if load is None or aside:
             load = _load(whatif, node.id, group.predecessors, aside)
-        is_let_in_by_all = asks_only_to_be_let_in and not load.shunned
+        is_let_in_by_all = asks_only_to_be_let_in and not (
+            load.shunned or node.description.low_disk
+        )
         if is_let_in_by_all or first_refusal(by_load, node, spec, load, name) is None:
             add(path_of(node) if path_of else (), score(node, load))
 

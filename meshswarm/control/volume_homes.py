@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 from meshswarm.control.filters import Refusal, refusal, suits
 from meshswarm.control.followers import followers_of
 from meshswarm.control.loads import Load, shunned_by
+from meshswarm.control.low_disks import waits_for_space
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.volumes import held_by, is_given_up, is_lost, volumes_for
 from meshswarm.ids import NodeId
@@ -88,8 +89,9 @@ def _own_home(whatif: PassState, service: Service, slot: int, spec: TaskSpec) ->
             if all(on == here for on in found.values()):
                 unnamed = held.key
                 # Unnamed volumes keep the slot on its node if possible. It waits for them only
-                # while the node is not ready and not known to be down.
-                volumes[unnamed] = view.nodes[held.node_id].state is not NodeState.READY
+                # while the node is not ready and not known to be down, or is low on disk space.
+                node = view.nodes[held.node_id]
+                volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
                 found[unnamed] = here
     is_own, is_used = bool(found), True
     if slot == FIRST_SLOT and len(found) < len(volumes):

@@ -16,6 +16,7 @@ from meshswarm.control.explain_rollout import tell_rollout, tell_run
 from meshswarm.control.filters import refusals
 from meshswarm.control.job_runs import is_complete
 from meshswarm.control.loads import load_of
+from meshswarm.control.low_disks import tell_low_disks
 from meshswarm.control.mass_outage import tell_mass_outage
 from meshswarm.control.max_skew import Skew, skew_of
 from meshswarm.control.pass_state import PassState
@@ -163,6 +164,7 @@ def _summary(
         lines += tell_rollout(view, service, slots, now_ms)
     lines += tell_leaving(view, service, now_ms)
     lines += warnings_of(view, service)
+    lines += tell_low_disks(view, service)
     if not any(node.state is NodeState.READY for node in view.nodes.values()):
         lines.append("no node of the cluster is ready")
     if broken and (outage := tell_mass_outage(view)):

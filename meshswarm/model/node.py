@@ -87,8 +87,8 @@ class NodeEvent:
     at_ms: int
     """When the event happened, in log time."""
     event: str
-    """`down`, `ready`, `unstable`, `restarting`, `leader` for a manager that began to lead, or
-    `forgot` for a leader that forgot a dead worker."""
+    """`down`, `ready`, `unstable`, `restarting`, `disk low`, `disk ok`, `leader` for a manager
+    that began to lead, or `forgot` for a leader that forgot a dead worker."""
     message: str = ""
 
 

@@ -36,3 +36,5 @@ class ForgetVolumes:
     node_id: NodeId
     names: tuple[str, ...]
     force: bool = False
+    if_unused: bool = False
+    """Whether to refuse for every task on the node that has not ended, even before it runs."""

@@ -20,7 +20,6 @@ from meshswarm.cli import (
     simulate_output,
     task_list,
     top_rows,
-    volume,
     why,
 )
 from meshswarm.cli.doctor import command as doctor
@@ -38,7 +37,7 @@ from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
-from tools.references import entry_keys, manager_keys, network_keys
+from tools.references import disk_keys, entry_keys, manager_keys, network_keys
 from tools.references.source import fields_of, keys_of
 
 
@@ -180,6 +179,7 @@ SECTIONS = (
             "since": "When its state changed",
             "held_since": "Since when the mass-outage guard keeps it from counting as down",
             "overlay": f"Its traffic to other hosts: {one_of(Transport)}",
+            "low_disk": "Which of its disks are [low on space](disks.md); empty if none is",
             "network_problems": "What keeps traffic from it, and what helps",
             "downs": "When it was last down",
             "trusted_at": "When an unstable node gets new tasks again",
@@ -327,19 +327,7 @@ SECTIONS = (
             "kept": "Older contents that are kept for earlier revisions",
         },
     ),
-    Section(
-        "Volumes",
-        "`volume ls`",
-        keys_of(volume._row),
-        {
-            "name": "The slot: `SERVICE.SLOT`",
-            "volumes": "Names of its volumes on the node; `unnamed` for those without a name",
-            "node": "Node that has the data",
-            "node_state": "State of that node, or `removed`",
-            "service_exists": "Whether the service still exists",
-            "since": "Since when the slot is bound to that node; null if it has left it",
-        },
-    ),
+    *(Section(*one) for one in disk_keys.SECTIONS),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(
         "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT

@@ -1,5 +1,6 @@
 """Measure the free space on the disks of the engine and of the data directory."""
 
+import asyncio
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -50,6 +51,8 @@ class DiskSpace:
     ) -> None:
         self.engine_root: Path | None = None
         """Where the engine keeps its data; None while unknown, or if it runs on another host."""
+        self.outdated = asyncio.Event()
+        """Set when the node's description may no longer be right about the disks."""
         self._settings, self._name, self._data_dir = settings, node_name, data_dir
         self._measure = measure
         self._calls = Calls("agent disks", 1)
@@ -87,6 +90,7 @@ class DiskSpace:
         refusal = f"{self._name} has too little disk space for {what}"
         hint = f"meshswarm prune --node {self._name}"
         if self.low:
+            self.outdated.set()
             raise DiskLow(f"{refusal}: {self.low}", hint=hint)
         needed: dict[int, int] = {}
         for disk, count in zip(disks, (engine_bytes, data_bytes), strict=True):

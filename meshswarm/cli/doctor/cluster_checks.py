@@ -240,18 +240,22 @@ def check_engines(nodes: Sequence[Node], hosts: Mapping[str, HostReading]) -> It
 
 
 def check_room(facts: ClusterFacts) -> Iterator[Finding]:
-    """Judge the free space on the disks of the data directories."""
+    """Judge the free space on the disks of the data directories and the engines."""
+    low = {one.name: why for one in facts.nodes or () if (why := one.description.low_disk)}
+    for name, why in low.items():
+        what = f"{name} is low on disk space and gets no new images: {why}"
+        yield warning("disk", what, name, f"meshswarm prune --node {name}")
     free = {name: host.free_bytes for name, host in facts.hosts.items()}
     free |= {
         answer.name: answer.status.metrics.free_bytes
         for answer in facts.answers
         if answer.status is not None and answer.status.raft_state != LOCKED
     }
-    known = {name: room for name, room in free.items() if room is not None}
+    known = {name: room for name, room in free.items() if room is not None and name not in low}
     full = {name: room for name, room in known.items() if room < ROOM_BYTES}
     for name, room in full.items():
         what = f"only {cluster_status.size(room)} are free on {name}"
         yield warning("disk", what, name, "docker image prune")
-    if known and not full:
+    if known and not full and not low:
         least = cluster_status.size(min(known.values()))
         yield ok("disk", f"every node has at least {least} free")

@@ -1,5 +1,7 @@
 """List the methods of agents that managers pass on."""
 
+from meshswarm.cluster.node_methods import disks
 from meshswarm.cluster.node_methods.method import NodeMethod
 
 METHODS: dict[str, NodeMethod] = {}
+METHODS |= disks.METHODS

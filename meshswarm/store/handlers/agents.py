@@ -4,7 +4,8 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.disk_use import DISK_LOW, DISK_OK
+from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.node_commands import AnnounceRestart
@@ -63,12 +64,22 @@ def register_node(transaction: Transaction, command: RegisterNode) -> Effects:
         address=command.address,
         incarnation=command.incarnation,
         description=command.description,
+        events=_events_after(present, command.description.low_disk, view.clock_ms),
         restart_ms=0 if command.incarnation > present.incarnation else present.restart_ms,
     )
     if updated == view.nodes.get(command.node_id):
         return ((command.name, "unchanged"),)
     transaction.put_node(updated)
     return ((command.name, "registered"),)
+
+
+def _events_after(node: Node, low_disk: str, now_ms: int) -> tuple[NodeEvent, ...]:
+    """Return the node's events, with a new one if its disks have become low or have recovered."""
+    if bool(low_disk) == bool(node.description.low_disk):
+        return node.events
+    name = DISK_LOW if low_disk else DISK_OK
+    event = NodeEvent(at_ms=now_ms, event=name, message=low_disk[:MAX_MESSAGE])
+    return (*node.events, event)[-MAX_EVENTS:]
 
 
 def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effects:

@@ -65,6 +65,9 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
             f"{used[0][0]} runs on {where} with its volumes: {', '.join(used[0][1])}",
             hint="with --force it may start elsewhere without that data at its next update",
         )
+    for task in view.tasks_on(command.node_id) if command.if_unused else ():
+        if not task.status.state.is_terminal and names.intersection(_mounted(view, task)):
+            raise Conflict(f"{task.name} is on {where} with one of these volumes")
     for row in bound:
         freed = _without(row, command.node_id, names)
         if freed.node_id is not None or freed.elsewhere or _exists(view, row):

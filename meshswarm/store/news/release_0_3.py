@@ -13,9 +13,11 @@ from meshswarm.store.news.news import News
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transfer_commands import TransferCommand
 from meshswarm.store.view import Table
+from meshswarm.store.volume_commands import ForgetVolumes
 
 NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
 NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})
+NEWS |= News(attributes={ForgetVolumes: frozenset({"if_unused"})})
 
 NEWS |= News(
     classes=frozenset({Blob, Manifest, ImageName, Image, PutImage, NameImage, RemoveImage}),

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from meshswarm.agent.disks.space import DiskLow
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker import descriptions, pull_policy
 from meshswarm.agent.runtimes.docker.engine import Engine
@@ -32,6 +33,7 @@ class Images:
         self, engine: Engine, change: Callable[..., Awaitable[Any]], pulls: Calls, board: Board
     ) -> None:
         self._engine, self._change, self._pulls, self._board = engine, change, pulls, board
+        self.require_space: Callable[[str], Awaitable[None]] | None = None
         self._pulled_now: set[str] = set()
         self._pulling: weakref.WeakValueDictionary[str, asyncio.Lock] = (
             weakref.WeakValueDictionary()
@@ -59,7 +61,7 @@ class Images:
         """Pull an image that is present if its pull policy says so.
 
         If the registry does not answer, return a warning, and the present image is used. With the
-        policy `always` that is a failure instead.
+        policy `always` that is a failure instead, unless the node only lacks the disk space.
         """
         spec, asked_s = assignment.spec, time.time_ns() / 1e9
         max_age_s = pull_policy.max_age_s(spec.pull_policy)
@@ -73,7 +75,7 @@ class Images:
         try:
             await self._pull(assignment, newer_than_s=asked_s - max_age_s)
         except RuntimeFailure as failure:
-            if spec.pull_policy == pull_policy.ALWAYS:
+            if spec.pull_policy == pull_policy.ALWAYS and failure.reason is not Reason.DISK_FULL:
                 raise
             log.warning("task=%s keeps its older image: %s", assignment.task.name, failure.message)
             return f"it runs with an older image: {failure.message}"
@@ -103,6 +105,7 @@ class Images:
                 begun_s = self._pulls_begun.get(image, 0.0)
                 if is_here and (newer_than_s is None or begun_s >= newer_than_s):
                     return
+                await self._check_space(image)
                 began_s = time.time_ns() / 1e9
                 self._board.note_pull(task_id, image)
                 self._pulled_now.add(image)
@@ -117,6 +120,14 @@ class Images:
             given_up.set()
             self._pulled_now.discard(image)
             self._board.note_pull(task_id, "")
+
+    async def _check_space(self, image: str) -> None:
+        try:
+            if self.require_space is not None:
+                await self.require_space(f"the image {image}")
+        except DiskLow as error:
+            message = f"{error.message}; `{error.hint}` frees space"
+            raise RuntimeFailure(Reason.DISK_FULL, message) from error
 
     def _note_pull(self, image: str, began_s: float) -> None:
         if len(self._pulls_begun) >= MAX_KNOWN:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from attrs import evolve
@@ -163,6 +163,10 @@ class DockerRuntime:
                         await self.refresh()
         finally:
             self._engine.close()
+
+    def guard_pulls(self, require_space: Callable[[str], Awaitable[None]]) -> None:
+        """Let `require_space` refuse each pull, by raising `DiskLow`."""
+        self._images.require_space = require_space
 
     async def version(self) -> str:
         """Return the engine's version; fail if it does not answer within 5 s."""

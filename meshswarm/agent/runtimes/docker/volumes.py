@@ -84,9 +84,19 @@ class Volumes:
         self._promised.update(names)
         try:
             kept = [one for one in spec.mounts if one.kind is not MountKind.VOLUME or one.source]
+            kept = [self._marked(one) for one in kept]
             yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
         finally:
             self._promised.subtract(names)
+
+    def _marked(self, mount: Mount) -> Mount:
+        """Add the labels by which `prune` knows a volume that this node created.
+
+        An existing volume keeps its labels. Engines cannot combine labels with SELinux's.
+        """
+        if mount.kind is not MountKind.VOLUME or mount.external or mount.selinux:
+            return mount
+        return evolve(mount, labels={**mount.labels, **self._ours})
 
     async def sweep(self) -> None:
         """Remove unnamed volumes whose slots have left this node, or that a later volume

@@ -1,0 +1,146 @@
+"""Find what nobody uses, ask the user, and remove exactly what was shown."""
+
+import sys
+from collections.abc import Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.cli.cluster_status import size
+from meshswarm.cli.connection import ask
+from meshswarm.cli.disks.prune_plan import FAILED, KEPT, REMOVED, UNUSED, Finding, listing, unused
+from meshswarm.cli.disks.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
+from meshswarm.cli.messages import count, listed, say
+from meshswarm.cli.options import Options
+from meshswarm.cli.output import cells, plain_table, show
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
+from meshswarm.model.disk_use import ItemKind
+from meshswarm.model.node import Node
+from meshswarm.store.disk_needs import TABLES, Needs
+
+TIDY_METHOD = "image.tidy"
+
+LOOK_S = 30.0
+"""How long a node may take to find its spare layers."""
+
+
+@frozen(kw_only=True)
+class Scope:
+    """What to prune, and where."""
+
+    kinds: tuple[ItemKind, ...]
+    nodes: Sequence[str] | None
+    sizes_within_s: float
+    local_images: bool = False
+
+
+def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
+    """Prune the nodes, and print the result. Raises `Unavailable` if some were left out."""
+    findings, answers = ask(options, lambda client: find(client, scope))
+    answers.warn()
+    denials: list[Denied] = []
+    if not any(one.effect == UNUSED for one in findings):
+        summary = "nothing to remove"
+    elif dry_run:
+        summary = f"would remove {_total(findings, UNUSED)}"
+    else:
+        if not yes:
+            _confirm(findings)
+        planned = findings
+        findings = ask(options, lambda client: carry_out(client, planned, denials))
+        summary = f"removed {_total(findings, REMOVED)}"
+    show(options, listing(findings))
+    say(summary)
+    if denials:
+        raise denials[0]
+    missed = sorted({*answers.silent, *(one.node.name for one in findings if one.effect == FAILED)})
+    if missed and not dry_run:
+        hint = "see `meshswarm node ls`, and repeat the command"
+        raise Unavailable(f"could not prune everything on {listed(missed)}", hint=hint)
+
+
+async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
+    """Return what nobody uses on the nodes that answer."""
+    view = await client.read(*TABLES)
+    nodes, needs = chosen_nodes(view, scope.nodes), Needs(view)
+    answers = await survey(client, nodes, scope.kinds, scope.sizes_within_s)
+    findings: list[Finding] = []
+
+    async def judge(node: Node) -> None:
+        items = answers.items[node.id]
+        findings.extend(unused(view, needs, node, items, local_images=scope.local_images))
+        if ItemKind.IMAGE not in scope.kinds:
+            return
+        try:
+            cache = await _tidy(client, node, dry_run=True)
+        except Denied:
+            raise
+        except MeshswarmError as error:
+            cache = Finding(
+                node=node, item=None, size_bytes=0, effect=FAILED, message=error.message
+            )
+        if cache.size_bytes or cache.message:
+            findings.append(cache)
+
+    await on_each((node for node in nodes if node.id in answers.items), judge)
+    return findings, answers
+
+
+async def carry_out(
+    client: Client, planned: Sequence[Finding], denials: list[Denied]
+) -> list[Finding]:
+    """Remove the unused findings, and return what became of each. Adds to `denials`."""
+    view = await client.read(*TABLES)
+    done: list[Finding] = []
+
+    async def removed(one: Finding) -> Finding:
+        try:
+            if one.item is None:
+                return evolve(await _tidy(client, one.node, dry_run=False), effect=REMOVED)
+            await remove(client, view, one.node, one.item)
+        except MeshswarmError as error:
+            if isinstance(error, Denied):
+                denials.append(error)
+            effect = KEPT if isinstance(error, Conflict | Denied) else FAILED
+            return evolve(one, effect=effect, message=error.message)
+        return evolve(one, effect=REMOVED)
+
+    async def clear(node: Node) -> None:
+        failure = ""
+        for one in (one for one in planned if one.node.id == node.id):
+            if one.effect != UNUSED:
+                done.append(one)
+            elif failure:  # each further item would wait for the same node or engine
+                done.append(evolve(one, effect=FAILED, message=failure))
+            else:
+                done.append(result := await removed(one))
+                failure = result.message if result.effect == FAILED else ""
+
+    await on_each({one.node.id: one.node for one in planned}.values(), clear)
+    return done
+
+
+async def _tidy(client: Client, node: Node, *, dry_run: bool) -> Finding:
+    """Find or remove the node's spare layers, and the images that the cluster has forgotten."""
+    link, limit_s = await client.reach(node.id), LOOK_S if dry_run else REMOVE_S
+    reply = await link.call(TIDY_METHOD, {"dry_run": dry_run}, timeout_s=limit_s)
+    match reply.body:
+        case {"bytes": int() as freed, "images": [*names]}:
+            message = f"the last copies of {', '.join(map(str, names))}" if names else ""
+            return Finding(node=node, item=None, size_bytes=freed, message=message)
+    raise Invalid(f"{node.name} gave an unreadable answer about its cache of layers")
+
+
+def _total(findings: Sequence[Finding], effect: str) -> str:
+    sizes = [one.size_bytes or 0 for one in findings if one.effect == effect]
+    return count(len(sizes), "item") + (f" of at least {size(sum(sizes))}" if any(sizes) else "")
+
+
+def _confirm(findings: Sequence[Finding]) -> None:
+    """Show the findings, and raise an error unless the user agrees on a terminal."""
+    say("\n".join(plain_table(*cells(listing(findings)))))
+    if not sys.stdin.isatty():
+        raise Invalid("nothing was removed: there is no terminal to ask on", hint="add --yes")
+    print(f"Remove {_total(findings, UNUSED)}? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise MeshswarmError("nothing was removed")

@@ -1,0 +1,170 @@
+"""Join what the store knows of volumes with what the nodes' engines have. Pure."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from attrs import Factory, define
+
+from meshswarm.cli.disks.prune_plan import size_cell
+from meshswarm.cli.output import Column, Listing, Row
+from meshswarm.cli.rows import instant, node_name
+from meshswarm.ids import NodeId
+from meshswarm.model.disk_use import Item
+from meshswarm.model.task import Task
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.disk_needs import Needs, claims, engine_name, tasks_with
+from meshswarm.store.view import View
+from meshswarm.store.volume_rows import names_on, places_of, slot_of
+
+Stored = Mapping[NodeId, Sequence[Item]]
+"""The volumes of the nodes that answered."""
+
+
+@define
+class Copy:
+    """A named volume of the cluster on one node."""
+
+    name: str
+    node_id: NodeId
+    item: Item | None = None
+    """None if the node lacks the volume, or did not answer."""
+    slots: list[HeldVolumes] = Factory(list)
+
+
+class Copies:
+    """The cluster's volumes: those that tasks have used, and those that its nodes created."""
+
+    def __init__(self, view: View, stored: Stored) -> None:
+        self._view, self._stored, self._needs = view, stored, Needs(view)
+        self._copies: dict[tuple[str, NodeId], Copy] = {}
+        for held in sorted(view.held_volumes.values(), key=_order):
+            for name, node_id in places_of(held).items():
+                key = engine_name(view, node_id, name), node_id
+                self._copies.setdefault(key, Copy(*key)).slots.append(held)
+        for node_id, items in stored.items():
+            for item in items:
+                if (key := (item.id, node_id)) in self._copies or (item.is_own and not item.slot):
+                    self._copies.setdefault(key, Copy(*key)).item = item
+
+    def named(self, name: str) -> list[Copy]:
+        """Return the volumes of this name, by the names of their nodes."""
+        return self._sorted(copy for copy in self._copies.values() if copy.name == name)
+
+    def names(self) -> list[str]:
+        """Return the names of all volumes."""
+        return sorted({name for name, _ in self._copies})
+
+    def document(self, copy: Copy) -> Row:
+        """Return everything that is known of a volume on a node."""
+        view, item = self._view, copy.item
+        bound = (held.since_ms for held in copy.slots if held.node_id == copy.node_id)
+        return {
+            "name": copy.name,
+            "node": node_name(view, copy.node_id),
+            "node_state": self._state_of(copy.node_id),
+            "exists": item is not None if copy.node_id in self._stored else None,
+            "size_bytes": item.size_bytes if item else None,
+            "driver": item.driver if item else None,
+            "path": item.path if item else None,
+            "created_at": instant(item.created_at_ms) if item else None,
+            "created_by_cluster": item.is_own if item else None,
+            "slots": [self._slot_name(held, copy.node_id) for held in copy.slots],
+            "since": instant(min(bound, default=0)),
+            "last_used_at": _last_use(list(tasks_with(view, copy.node_id, copy.name))),
+            "used_by": claims(view, copy.node_id, copy.name),
+            "needed_by": self._needs.of_volume(copy.name),
+            "containers": [holder.name for holder in item.holders] if item else [],
+        }
+
+    def listing(self) -> Listing:
+        """List the slots that volumes bind to nodes, then the volumes that bind no slot."""
+        view, rows = self._view, []
+        for held in sorted(view.held_volumes.values(), key=_order):
+            nodes = filter(None, (held.node_id, *sorted(set(held.elsewhere.values()))))
+            rows += [self.row(held, one, sorted(names_on(held, one))) for one in nodes]
+        loose = self._sorted(copy for copy in self._copies.values() if not copy.slots)
+        rows += [self.row(None, copy.node_id, [copy.name]) for copy in loose]
+        return Listing(
+            columns=(
+                Column("NAME", "name", is_kept=True),
+                Column("VOLUMES", "volumes", is_kept=True),
+                Column("NODE", "node", is_kept=True),
+                Column("NODE STATE", "node_state"),
+                Column("SERVICE", _service_cell),
+                Column("SIZE", size_cell, is_kept=True),
+                Column("USE", "use"),
+                Column("SINCE", "since"),
+            ),
+            rows=rows,
+        )
+
+    def row(self, held: HeldVolumes | None, node_id: NodeId, names: list[str]) -> Row:
+        """Return the row of a slot's volumes on a node, or of one volume without a slot."""
+        view, service = self._view, held.service if held else ""
+        copies = [self._copies[engine_name(view, node_id, name), node_id] for name in names]
+        sizes = {one.name: one.item.size_bytes if one.item else None for one in copies}
+        last = held if held and held.node_id == node_id else None
+        uses = {self._use_of(copy) for copy in copies}
+        if last and last.unnamed_of:
+            names = [*names, "unnamed"]
+            sizes["unnamed"], use = self._unnamed(last, node_id)
+            uses.add(use)
+        return {
+            "name": self._slot_name(held, node_id) if held else names[0],
+            "service": service,
+            "volumes": names,
+            "node": node_name(view, node_id),
+            "node_state": self._state_of(node_id),
+            "service_exists": service in view.service_ids or service in view.job_ids,
+            "since": instant(last.since_ms) if last else None,
+            "size_bytes": _sum(list(sizes.values())),
+            "sizes": sizes,
+            "use": next((use for use in ("used", "missing", "needed") if use in uses), "unused"),
+        }
+
+    def _use_of(self, copy: Copy) -> str:
+        holders = copy.item.holders if copy.item else ()
+        if claims(self._view, copy.node_id, copy.name) or any(not h.task_id for h in holders):
+            return "used"
+        if copy.item is None and copy.node_id in self._stored:
+            return "missing"
+        return "needed" if self._needs.of_volume(copy.name) else "unused"
+
+    def _unnamed(self, held: HeldVolumes, node_id: NodeId) -> tuple[int | None, str]:
+        """Return the size and use of a slot's unnamed volumes."""
+        slot = f"{held.unnamed_of}.{0 if held.slot == node_id else held.slot}"
+        total = _sum([one.size_bytes for one in self._stored.get(node_id, ()) if one.slot == slot])
+        live = (task for task in self._view.tasks_on(node_id) if task.is_live)
+        if any((one.service_id, slot_of(one)) == (held.unnamed_of, held.slot) for one in live):
+            return total, "used"
+        return total, "needed" if held.unnamed_of in self._view.services else "unused"
+
+    def _slot_name(self, held: HeldVolumes, node_id: NodeId) -> str:
+        slot = held.slot if held.slot.isdecimal() else node_name(self._view, node_id)
+        return f"{held.service}.{slot}"
+
+    def _state_of(self, node_id: NodeId) -> str:
+        node = self._view.nodes.get(node_id)
+        return "removed" if node is None else node.state.value
+
+    def _sorted(self, copies: Iterable[Copy]) -> list[Copy]:
+        return sorted(copies, key=lambda one: (one.name, node_name(self._view, one.node_id)))
+
+
+def _order(held: HeldVolumes) -> tuple[str, int, str]:
+    return (held.service, int(held.slot) if held.slot.isdecimal() else 0, held.slot)
+
+
+def _service_cell(row: Row) -> str:
+    return "exists" if row["service_exists"] else "removed" if row["service"] else ""
+
+
+def _sum(sizes: Sequence[int | None]) -> int | None:
+    return None if None in sizes or not sizes else sum(filter(None, sizes))
+
+
+def _last_use(tasks: Sequence[Task]) -> str | None:
+    """Return when the last task ended; None while one runs, or if none is remembered."""
+    ran = [task.status for task in tasks if task.status.started_at_ms is not None]
+    if not all(status.state.is_terminal for status in ran):
+        return None
+    return instant(max((status.since_ms for status in ran), default=0))

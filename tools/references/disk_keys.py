@@ -1,0 +1,58 @@
+"""The meanings of the keys in the JSON of `volume` and `prune`."""
+
+from meshswarm.cli.disks.prune_plan import Finding
+from meshswarm.cli.disks.volume_copies import Copies
+from tools.references.source import keys_of
+
+_PLACE = {
+    "node": "Node that has the data",
+    "node_state": "State of that node, or `removed`",
+    "since": "Since when the slot is bound to that node; null if it has left it",
+    "size_bytes": "Size of the data; null if it is not known",
+}
+
+SECTIONS = (
+    (
+        "Volumes",
+        "`volume ls`",
+        keys_of(Copies.row),
+        {
+            **_PLACE,
+            "name": "The slot: `SERVICE.SLOT`; the volume's name if it binds no slot",
+            "service": "The slot's service; empty without a slot",
+            "volumes": "Names of its volumes on the node; `unnamed` for those without a name",
+            "service_exists": "Whether the service still exists",
+            "sizes": "Bytes of each volume, by name",
+            "use": "`used` now, `needed` later, `unused`, or `missing` from the node's engine",
+        },
+    ),
+    (
+        "Volume on a node",
+        "`volume inspect`",
+        keys_of(Copies.document),
+        {
+            **_PLACE,
+            "exists": "Whether the engine has the volume; null if the node did not answer",
+            "driver": "The volume's driver",
+            "path": "Where the data lies on the host",
+            "created_by_cluster": "Whether it has the labels that let `prune` delete it",
+            "slots": "Slots that have used it",
+            "last_used_at": "When its last task ended; null while one runs, or if none is kept",
+            "used_by": "Slots and moves that use it now",
+            "needed_by": "Services, jobs and rollbacks that name it",
+            "containers": "Containers that have it, also ended ones and those of others",
+        },
+    ),
+    (
+        "Pruned items",
+        "`prune`, `volume prune` and `volume rm`",
+        keys_of(Finding.row),
+        {
+            "node": "Node that has the item",
+            "kind": "`container`, `image`, `volume`, or `cache` for the cluster's spare layers",
+            "size_bytes": "Space that the item alone takes; null if it is not known",
+            "effect": "`removed`, `kept`, `failed`, or `unused` in a dry run",
+            "message": "What goes with the item, or why it stays",
+        },
+    ),
+)
