@@ -38,9 +38,12 @@ def ls(
     """
     from meshswarm.cli.disks.named_volumes import Lister
     from meshswarm.store.disk_needs import TABLES
+    from meshswarm.store.view import Table
 
+    # A stale read may reach a manager of a release without transfers.
+    tables = [one for one in TABLES if not stale or one is not Table.VOLUME_TRANSFERS]
     options = options_of(ctx, output, stale=stale)
-    show_list(options, TABLES, Lister(size_timeout), filters=filters, watch=watch)
+    show_list(options, tables, Lister(size_timeout), filters=filters, watch=watch)
 
 
 app.command("inspect")(disks.inspect_volumes)

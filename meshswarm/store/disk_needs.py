@@ -16,10 +16,19 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.placeholders import partly_filled
+from meshswarm.store.transfer_rows import title_of, transfer_using
 from meshswarm.store.view import Table, View
 from meshswarm.store.volume_rows import names_on
 
-TABLES = (Table.NODES, Table.SERVICES, Table.REVISIONS, Table.TASKS, Table.JOBS, Table.HELD_VOLUMES)
+TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.TASKS,
+    Table.JOBS,
+    Table.HELD_VOLUMES,
+    Table.VOLUME_TRANSFERS,
+)
 """The tables that a view needs for these questions."""
 
 MOST_NAMED = 5
@@ -73,6 +82,8 @@ def tasks_with(view: View, node_id: NodeId, volume: str) -> Iterator[Task]:
 
 def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     """Return who uses the node's volume right now, or is about to."""
+    if (transfer := transfer_using(view, node_id, volume)) is not None:
+        return [title_of(view, transfer)]
     tasks = (one for one in tasks_with(view, node_id, volume) if not one.status.state.is_terminal)
     return sorted({f"{one.service_name}.{one.slot or node_id}" for one in tasks})
 
@@ -112,6 +123,8 @@ class Needs:
         is_volume = item.kind is ItemKind.VOLUME
         if is_volume and (users := claims(self._view, node_id, item.id)):
             hint = "remove its service first, or scale it to 0"
+            if transfer_using(self._view, node_id, item.id) is not None:
+                hint = "wait for its end: meshswarm volume moves"
             raise Conflict(f"{what} is in use by {in_words(users)}", hint=hint)
         if not (is_volume and force) and (users := self.of(node_id, item)):
             hint = "`meshswarm volume rm --force` deletes its data all the same"

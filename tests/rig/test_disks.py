@@ -59,7 +59,7 @@ class User:
 
     def deploy(self, stack: str, image: str = IMAGE, **more: object) -> None:
         shell = "[ -e /d/f ] || head -c 100000 /dev/urandom > /d/f; exec sleep 1000"
-        db = {
+        db: dict[str, Any] = {
             "image": image,
             "command": ["sh", "-c", shell],
             "stop_signal": "SIGKILL",
@@ -67,8 +67,10 @@ class User:
             "volumes": ["data:/d"],
             "deploy": {"placement": {"constraints": ["node.hostname == b"]}},
         }
+        db |= more
+        db["deploy"] |= {key: {"monitor": "100ms"} for key in ("update_config", "rollback_config")}
         file = self.hosts.folder / "compose.yml"
-        file.write_text(json.dumps({"services": {"db": db | more}, "volumes": {"data": {}}}))
+        file.write_text(json.dumps({"services": {"db": db}, "volumes": {"data": {}}}))
         self.run(f"deploy {file} --name {stack} --timeout 120")
 
     def low_nodes(self) -> list[str]:

@@ -15,6 +15,7 @@ from meshswarm.agent.runtimes.docker.container_spec import PREFIX, VOLUME_LABEL
 from meshswarm.agent.runtimes.docker.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.engine import Json
 from meshswarm.agent.runtimes.docker.engine_connection import EngineConnection
+from meshswarm.agent.runtimes.docker.volume_engine import HELPER_LABEL
 from meshswarm.errors import Conflict
 from meshswarm.model.disk_use import Holder, Item, ItemKind
 from meshswarm.model.task import Reason
@@ -104,6 +105,7 @@ class EngineStorage(EngineConnection):
                 ),
             )
             for one in found
+            if HELPER_LABEL not in ((one.get("Config") or {}).get("Labels") or {})
         ]
 
     def volumes(self, only: str = "") -> list[Item]:

@@ -1,0 +1,169 @@
+"""What `prune` chooses, what a manager refuses, and the question before a removal."""
+
+import io
+
+import pytest
+from attrs import evolve
+
+from meshswarm import codec
+from meshswarm.cli.disks import pruning
+from meshswarm.cli.disks.prune_plan import unused
+from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cluster.node_methods.method import NodeCall
+from meshswarm.cluster.node_methods.table import METHODS
+from meshswarm.errors import Conflict, Denied, MeshswarmError
+from meshswarm.ids import NodeId
+from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.disk_use import REMOVE_METHOD, Holder, Item, ItemKind, RemoveRequest
+from meshswarm.model.job import JobSpec
+from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_transfer import TransferKind
+from meshswarm.store.apply import apply_command
+from meshswarm.store.commands import PutService, PutStack
+from meshswarm.store.disk_needs import Needs
+from meshswarm.store.transfer_commands import BeginTransfer
+from meshswarm.store.view import View
+from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
+from tests.control.test_low_disks import two_nodes
+from tests.support.fake_cluster import then, with_task
+
+N1, N2 = NodeId("idn1"), NodeId("idn2")
+ADMIN = Access()
+DIGEST = f"sha256:{'d' * 64}"
+
+
+def image(name: str) -> Item:
+    return Item(kind=ItemKind.IMAGE, id=f"sha256:{'1' * 64}", names=(name,), is_pulled=True)
+
+
+def volume(name: str) -> Item:
+    return Item(kind=ItemKind.VOLUME, id=name, is_own=True, size_bytes=5)
+
+
+def task(name: str, source: str) -> TaskSpec:
+    return TaskSpec(image=name, mounts=(Mount(kind=MountKind.VOLUME, source=source, target="/d"),))
+
+
+def held(view: View, *names: str) -> View:
+    hold = HoldVolumes(service="gone", slot="1", node_id=N1, names=names, placed_at=view.index)
+    return then(view, hold)
+
+
+def cluster() -> View:
+    """A service that was updated and has no replicas, a job, and volumes of a removed service."""
+    db = ServiceSpec(name="db", replicas=0, task=task("db:1", "old").pinned(DIGEST))
+    nightly = ServiceSpec(
+        name="s_nightly", stack="s", mode=Mode.REPLICATED_JOB, task=task("tool", "dumps")
+    )
+    return then(
+        held(two_nodes(), "external", "moving"),
+        PutService(spec=db),
+        PutService(spec=evolve(db, task=task("db:2", "data-{{.Task.Slot}}"))),
+        PutStack(
+            spec=StackSpec(
+                name="s", services=(), jobs=(JobSpec(name="s_nightly", stack="s", service=nightly),)
+            )
+        ),
+        BeginTransfer(id="a" * 12, kind=TransferKind.MOVE, names=("moving",), source=N1, target=N2),
+    )
+
+
+def effects(item: Item) -> list[str]:
+    view = cluster()
+    found = unused(view, Needs(view), view.nodes[N1], [item], local_images=False)
+    return [one.effect for one in found]
+
+
+def check(item: Item, access: Access = ADMIN, *, force: bool = False) -> None:
+    peer = Peer(name="ann", role=PeerRole.CLIENT, public_key="a" * 40, access=access)
+    body = codec.unstructure(RemoveRequest(item=item, force=force))
+    call = NodeCall(peer=peer, node_id=N1, method=REMOVE_METHOD, body=body)
+    METHODS[REMOVE_METHOD].check(cluster(), call)
+
+
+@pytest.mark.parametrize(
+    ("item", "user"),
+    [
+        (image("db:2"), "by db"),
+        (image(f"db@{DIGEST}"), "a rollback of db"),
+        (image("tool:latest"), "nightly"),
+        (volume("data-7"), "by db"),
+        (volume("old"), "a rollback of db"),
+        (volume("dumps"), "nightly"),
+        (volume("moving"), "the move of moving from n1 to n2"),
+    ],
+)
+def test_needed_items_are_neither_chosen_nor_let_through(item: Item, user: str) -> None:
+    assert effects(item) == []
+    with pytest.raises(Conflict, match=user):
+        check(item)
+
+
+@pytest.mark.parametrize(
+    ("item", "expected"),
+    [
+        (image("db:3"), ["unused"]),
+        (evolve(image("db:3"), is_pulled=False), ["kept"]),
+        (evolve(image("db:3"), holders=(Holder(name="theirs"),)), []),
+        (volume("left"), ["unused"]),
+        (evolve(volume("nfs"), is_local=False), ["kept"]),
+        (evolve(volume("external"), is_own=False), ["kept"]),
+        (evolve(volume("theirs"), is_own=False), []),
+        (evolve(volume("unnamed"), slot="s.1"), []),
+    ],
+)
+def test_only_own_volumes_and_replaceable_images_go(item: Item, expected: list[str]) -> None:
+    assert expected == effects(item)
+
+
+def test_force_overrides_a_rollback_but_no_move() -> None:
+    check(volume("old"), force=True)
+    with pytest.raises(Conflict):
+        check(volume("moving"), force=True)
+
+
+def test_removals_keep_to_roles_and_stacks() -> None:
+    shop = Access(role=AccessRole.DEPLOY, stacks=("shop",))
+    check(volume("shop_data"), shop)
+    for item, access in (
+        (volume("bank_data"), shop),
+        (image("db:3"), Access(role=AccessRole.DEPLOY)),
+        (volume("shop_data"), Access(role=AccessRole.VIEW)),
+        (evolve(volume("theirs"), is_own=False), Access()),
+    ):
+        with pytest.raises(Denied):
+            check(item, access)
+
+
+def test_a_slot_stays_bound_if_a_task_arrives_right_after_the_removal() -> None:
+    spec = ServiceSpec(name="gone", task=task("db", "data"))
+    view = then(held(two_nodes(), "data"), PutService(spec=spec))
+    view = with_task(view, "gone", 1, "n1", TaskState.PREPARING)
+    forget = ForgetVolumes(node_id=N1, names=("data",), if_unused=True)
+    assert isinstance(apply_command(view, forget).outcome.error, Conflict)
+
+
+def test_the_list_tells_a_missing_volume_from_a_silent_node() -> None:
+    view = held(two_nodes(), "data-{{.Node.Hostname}}")
+
+    def rows(stored: dict[NodeId, list[Item]]) -> list[object]:
+        return [(row["size_bytes"], row["use"]) for row in Copies(view, stored).listing().rows]
+
+    assert rows({}) == [(None, "unused")]
+    assert rows({N1: []}) == [(None, "missing")]
+    assert rows({N1: [volume("data-n1")], N2: [volume("forgotten")]}) == [(5, "unused")] * 2
+
+
+def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Terminal(io.StringIO):
+        def isatty(self) -> bool:
+            return True
+
+    monkeypatch.setattr("sys.stdin", Terminal("y\n\n"))
+    pruning._confirm([])
+    with pytest.raises(MeshswarmError, match="nothing was removed"):
+        pruning._confirm([])
