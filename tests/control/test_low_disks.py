@@ -101,5 +101,7 @@ def test_only_transitions_are_events() -> None:
 def test_node_ls_and_doctor_name_a_low_node() -> None:
     view = reported(two_nodes(), "n1", LOW)
     assert [LOW in row[-1] for row in cells(rows.nodes(view, None))[1]] == [True, False]
-    [finding] = check_room(ClusterFacts(answers=(), client_version="", nodes=tuple(view.sorted_nodes())))
+    [finding] = check_room(
+        ClusterFacts(answers=(), client_version="", nodes=tuple(view.sorted_nodes()))
+    )
     assert finding.hint == "meshswarm prune --node n1"
