@@ -135,10 +135,16 @@ class Agent:
             calls=host.calls,
             traffic=self._traffic,
         )
+        self._serve_registries()
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
         self._pipes = PipeServer(endpoint, self._runtime_of)
         self._entry = self._entry_feed(root)
+
+    def _serve_registries(self) -> None:
+        # Only the real Docker runtime has this part, and importing its class would load the SDK.
+        if registries := getattr(self._runtimes.get(RuntimeKind.DOCKER), "registries", None):
+            registries.serve(self._endpoint, lambda: self._session.link)
 
     def _entry_feed(self, root: FilesRoot) -> EntryFeed:
         feed = EntryFeed(

@@ -1,7 +1,7 @@
 """Carry out commands that change services: propose them, print the effects, and wait."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import typer
 from attrs import evolve
@@ -42,6 +42,9 @@ MAX_WARNINGS = 3
 Make = Callable[[View], Command | None]
 """Makes a command from the present view, or None if there is nothing to do."""
 
+Amend = Callable[[Client, View, list[Command]], Awaitable[list[Command]]]
+"""Completes the commands with answers that the view does not have."""
+
 
 def carry_out(
     options: Options,
@@ -49,13 +52,17 @@ def carry_out(
     detach: bool,
     timeout_s: float,
     goal: Goal = ANY,
+    amend: Amend | None = None,
 ) -> None:
     """Propose commands made from the present view, print their effects, and wait.
 
     `goal` adds conditions to the wait. The services to wait for are those that the commands change.
     """
     try:
-        ask(options, lambda client: _carry_out(client, options, commands, detach, timeout_s, goal))
+        ask(
+            options,
+            lambda client: _carry_out(client, options, commands, detach, timeout_s, goal, amend),
+        )
     except KeyboardInterrupt:
         say("interrupted: the cluster completes the change; `meshswarm service ls` shows how far")
         raise typer.Exit(130) from None
@@ -68,11 +75,14 @@ async def _carry_out(
     detach: bool,
     timeout_s: float,
     goal: Goal,
+    amend: Amend | None,
 ) -> None:
     view = await client.read(*TABLES)
     made = [make(view) for make in commands]  # all of them, before the first is proposed
     wanted = [command for command in made if command is not None]
     refuse_changed_volumes(view, _services(view, wanted))
+    if amend is not None:
+        wanted = await amend(client, view, wanted)
     done = [effect for command in wanted for effect in (await client.propose(command)).effects]
     show(options, effects(done))
     warn_of_volumes(view, _services(view, wanted))

@@ -18,7 +18,9 @@ from meshswarm.cli.project import (
     refuse_unbuilt,
     removed_by,
 )
+from meshswarm.cli.registry.options import ResolveImage, WithRegistryAuth
 from meshswarm.errors import MeshswarmError
+from meshswarm.model.resolve import Resolve
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -33,6 +35,15 @@ if TYPE_CHECKING:
 __all__ = ["deploy", "load_stack", "put_files", "put_stack"]
 
 
+Replace = Annotated[
+    bool,
+    typer.Option(
+        "--replace",
+        help="Remove another project that has the same name, and deploy this one in its place.",
+    ),
+]
+
+
 def deploy(
     ctx: typer.Context,
     file: File = None,
@@ -40,13 +51,9 @@ def deploy(
     name: Name = None,
     profiles: Profiles = None,
     env_files: EnvFiles = None,
-    replace: Annotated[
-        bool,
-        typer.Option(
-            "--replace",
-            help="Remove another project that has the same name, and deploy this one in its place.",
-        ),
-    ] = False,
+    replace: Replace = False,
+    resolve: ResolveImage = Resolve.ALWAYS,
+    with_logins: WithRegistryAuth = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     dry_run: Annotated[
@@ -70,6 +77,8 @@ def deploy(
     """
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deployed_files import check_project, note_project
+    from meshswarm.cli.network_specs import specs_of
+    from meshswarm.cli.registry.deploying import take_logins
 
     options = options_of(ctx, output)
     project = find_project(file, files, name, profiles, env_files)
@@ -77,14 +86,16 @@ def deploy(
     refuse_unbuilt(loaded)
     spec = loaded.spec
     if dry_run:
-        _tell_changes(options, loaded)
+        _tell_changes(options, loaded, resolve)
         return
     sent: list[str] = []
 
     async def put(client: "Client") -> None:
         if not replace:
             await check_project(client, spec, project)
-        await put_stack(client, options, loaded, detach, timeout, replace, sent, noted)
+        if with_logins:
+            await take_logins(client, specs_of(spec))
+        await put_stack(client, options, loaded, detach, timeout, replace, sent, noted, resolve)
 
     async def noted(client: "Client") -> None:
         await note_project(client, spec.name, project)
@@ -101,7 +112,7 @@ def deploy(
         raise typer.Exit(130) from None
 
 
-def _tell_changes(options: Options, loaded: "Loaded") -> None:
+def _tell_changes(options: Options, loaded: "Loaded", resolve: Resolve) -> None:
     """Print what a deploy would change, or for programs the whole stack.
 
     Without a cluster, print what the file describes.
@@ -117,7 +128,7 @@ def _tell_changes(options: Options, loaded: "Loaded") -> None:
         show_document(options, plain(loaded.spec))
         return
     try:
-        plan = ask(options, lambda client: planned(client, loaded))
+        plan = ask(options, lambda client: planned(client, loaded, resolve))
     except (NotFound, Unavailable) as error:
         if isinstance(error, NotFound) and options.context is not None:
             raise
@@ -142,6 +153,7 @@ async def put_stack(
     replace: bool = False,
     sent: list[str] | None = None,
     on_accepted: "Callable[[Client], Awaitable[None]] | None" = None,
+    resolve: Resolve = Resolve.ALWAYS,
 ) -> None:
     """Propose the stack with its files, print the effects, and wait until the stack runs.
 
@@ -150,6 +162,7 @@ async def put_stack(
     """
     from meshswarm.cli.carry_out import warn_of_names
     from meshswarm.cli.output import show
+    from meshswarm.cli.registry.deploying import resolved_stack, tell_moved_tags
     from meshswarm.cli.rows import effects
     from meshswarm.cli.stack_changes import replica_changes
     from meshswarm.cli.task_warnings import warn_of_volumes
@@ -170,12 +183,14 @@ async def put_stack(
     spec = await _checked(client, before, loaded)
     _tell_removed(removed_by(before, spec, replace=replace), loaded.left_out)
     await warn_of_kept_files(client, loaded, spec.services)
+    spec = await resolved_stack(client, spec, resolve)
     await put_files(client, loaded)
     if sent is not None:
         sent.append(spec.name)
     outcome = await client.propose(PutStack(spec=spec))
     if on_accepted is not None:
         await on_accepted(client)
+    tell_moved_tags(before, spec.services)
     for change in replica_changes(before, spec):
         say(change)
     warn_of_volumes(before, spec.services)

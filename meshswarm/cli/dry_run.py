@@ -9,6 +9,7 @@ from meshswarm.cli.entry.deploying import check_routes
 from meshswarm.cli.messages import count, say
 from meshswarm.cli.network_changes import refuse_stuck
 from meshswarm.cli.network_specs import specs_of, upgrade_notes
+from meshswarm.cli.registry.deploying import resolved_stack
 from meshswarm.cli.stack_changes import project_paths, spec_changes, with_kept_replicas
 from meshswarm.cli.volume_changes import refuse_changed_volumes
 from meshswarm.cli.volume_files import warn_of_kept_files
@@ -18,6 +19,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.ids import Index
 from meshswarm.model.file import FileKind
+from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey, PutStack
@@ -51,7 +53,7 @@ class Planned:
             yield f"{self.unchanged} {'other' if self.unchanged == 1 else 'others'} unchanged"
 
 
-async def planned(client: Client, loaded: Loaded) -> Planned:
+async def planned(client: Client, loaded: Loaded, resolve: Resolve = Resolve.ALWAYS) -> Planned:
     """Return what a deploy would change in the cluster's present state.
 
     Warn of changed files that would not reach their volumes.
@@ -69,6 +71,7 @@ async def planned(client: Client, loaded: Loaded) -> Planned:
     for note in upgrade_notes(view, specs_of(loaded.spec)):
         say(f"note: {note}")
     await warn_of_kept_files(client, loaded, stack.services)
+    stack = await resolved_stack(client, stack, resolve)
     commands.append(PutStack(spec=stack))
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)

@@ -56,6 +56,7 @@ COMMANDS = {
     "compose": "meshswarm.cli.compose:app",
     "config": "meshswarm.cli.config:app",
     "secret": "meshswarm.cli.secret:app",
+    "registry": "meshswarm.cli.registry.commands:app",
     "network": "meshswarm.cli.network:app",
     "volume": "meshswarm.cli.volume:app",
     "entry": "meshswarm.cli.entry.commands:app",

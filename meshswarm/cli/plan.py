@@ -16,6 +16,8 @@ from meshswarm.cli.project import (
     refuse_unbuilt,
     removed_by,
 )
+from meshswarm.cli.registry.options import ResolveImage
+from meshswarm.model.resolve import Resolve
 
 if TYPE_CHECKING:
     from meshswarm.cli.stack_plan import StackPlan
@@ -39,6 +41,7 @@ def plan(
             "--replace", help="Plan the removal of another project that has the same name."
         ),
     ] = False,
+    resolve: ResolveImage = Resolve.ALWAYS,
     exit_code: Annotated[
         bool,
         typer.Option(
@@ -68,7 +71,7 @@ def plan(
     async def planned(client: "Client") -> "StackPlan":
         if not replace:
             await check_project(client, loaded.spec, project)
-        return await planned_stack(client, loaded, replace=replace)
+        return await planned_stack(client, loaded, replace=replace, resolve=resolve)
 
     found = ask(options, planned)
     if options.format in (Format.JSON, Format.YAML):
@@ -87,7 +90,9 @@ def plan(
         raise typer.Exit(CHANGES)
 
 
-async def planned_stack(client: "Client", loaded: "Loaded", *, replace: bool) -> "StackPlan":
+async def planned_stack(
+    client: "Client", loaded: "Loaded", *, replace: bool, resolve: Resolve = Resolve.ALWAYS
+) -> "StackPlan":
     """Return what a deploy would change in the cluster's present state, and print its warnings.
 
     :raises MeshswarmError: if the cluster would refuse the deploy.
@@ -99,7 +104,7 @@ async def planned_stack(client: "Client", loaded: "Loaded", *, replace: bool) ->
     from meshswarm.cli.task_warnings import warn_of_volumes
     from meshswarm.sim.forecast import Question, forecast_with_view
 
-    found = await planned(client, loaded)
+    found = await planned(client, loaded, resolve)
     if found.refused is not None:
         raise found.refused
     if not replace:

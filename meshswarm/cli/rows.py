@@ -115,6 +115,7 @@ def service_row(view: View, service: Service) -> Row:
         "failed": run.failed if run else None,
         "runtime": spec.task.runtime.value,
         "image": spec.task.image,
+        "image_digest": spec.task.image_digest or None,
         "ports": [f"{port.published}:{port.target}" for port in spec.task.ports],
         "created_at": instant(service.created_at_ms),
         "updated_at": instant(service.updated_at_ms),
@@ -180,6 +181,7 @@ def _revision_row(revision: Revision) -> Row:
         "number": revision.number,
         "created_at": instant(revision.created_at_ms),
         "image": revision.task.image,
+        "image_digest": revision.task.image_digest or None,
         "command": plain(revision.task.command),
     }
 

@@ -166,13 +166,17 @@ def _commands(
     """Return the commands for the options, in the order of the options."""
     from meshswarm.cli.stack_changes import with_kept_replicas
     from meshswarm.model.node import Availability
+    from meshswarm.registries.pins import with_known_digests
     from meshswarm.store.commands import PutStack, ScaleService, UpdateNode
 
     return (
         *(
             []
             if stack is None
-            else [*_files(view, stack), PutStack(spec=with_kept_replicas(view, stack))]
+            else [
+                *_files(view, stack),
+                PutStack(spec=with_known_digests(view, with_kept_replicas(view, stack))),
+            ]
         ),
         *(
             ScaleService(service_id=view.find_service(service).id, replicas=replicas)

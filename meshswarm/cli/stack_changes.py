@@ -13,6 +13,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.compose.project_files import PATH_LABEL, Writable
 from meshswarm.control.slots import Slot, slots_of
 from meshswarm.model.file import FileForm, FileKind, FileUse
+from meshswarm.model.image import short
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
@@ -172,8 +173,10 @@ def _differing(before: object, after: object, path: Path = ()) -> Iterator[tuple
 def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, object]:
     """Return the values in a part of the spec by their keys. Each config and secret is one
     value."""
-    if part is _NOTHING:
+    if part is _NOTHING or path == ("task", "resolved_image"):
         return {}
+    if path == ("task", "image_digest"):
+        return {path: short(part) or None}
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
     return dict(_leaves(plain(part), path))

@@ -29,6 +29,7 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, KeptFile, Secret, SecretsKey
+from meshswarm.model.registry import SEALED_PREFIX
 from meshswarm.store.commands import Command, PutSecretsKey
 from meshswarm.store.handlers.files import MAX_SECRET_BYTES
 from meshswarm.store.outcome import Outcome
@@ -140,6 +141,8 @@ class SecretEncryption:
         """
         if isinstance(row, Config) or (isinstance(row, KeptFile) and row.kind is FileKind.CONFIG):
             return row.data
+        if row.name.startswith(SEALED_PREFIX):  # a copy of a sealed login would open as a secret
+            raise Invalid(f"the name of secret {row.name!r} is reserved")
         sealed = row.sealed if isinstance(row, Secret) else row.data
         return self.unsealed(row.name, sealed, row.key_id)
 

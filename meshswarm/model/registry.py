@@ -1,6 +1,7 @@
 """Define registries: their names, the cluster's logins, and the questions that nodes answer."""
 
 import re
+from collections.abc import Container
 from enum import Enum
 
 from attrs import field, frozen
@@ -23,6 +24,13 @@ ASK_S = 5.0
 CHECK_S = 20.0
 """How long a registry may take to check a login."""
 
+MAX_QUESTIONS = 12
+"""How many tags are resolved at a time. Further ones wait."""
+
+SEALED_PREFIX = "registry login for "
+
+_NAME = re.compile(r"[\w\[][\w.:\[\]-]*(/\w[\w.:-]*)*", re.ASCII)
+_ID = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{64}")
 _HUB_NAMES = (HUB, "index.docker.io", "registry-1.docker.io")
 _HOST = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}|\[[0-9a-f:]{2,39}\])(:[0-9]{1,5})?")
 
@@ -80,8 +88,8 @@ class EngineCopy:
 
 
 def sealed_name(host: str) -> str:
-    """Return the name to which a sealed login is bound. No secret can have this name."""
-    return f"registry/{host}"
+    """Return the name to which a sealed login is bound. No task gets a secret of this name."""
+    return SEALED_PREFIX + host
 
 
 def host_of(text: str) -> str:
@@ -111,10 +119,18 @@ def registry_of(image: str) -> str:
     return repository_of(image).partition("/")[0]
 
 
-def may_pull(task: TaskSpec) -> bool:
-    """Return whether the task has an image that may be pulled."""
-    has_image = task.runtime is RuntimeKind.DOCKER and bool(task.image)
-    return has_image and task.pull_policy not in ("never", "build")
+def registries_of(task: TaskSpec, pushed: Container[str]) -> set[str]:
+    """Return the hosts from which a task pulls. `pushed` has the digests that need no registry."""
+    if task.runtime is not RuntimeKind.DOCKER or task.pull_policy in ("never", "build"):
+        return set()
+    images = {step.get("image") for step in task.options.get("pre_start", ())}
+    images = images - {task.image} if task.image_digest in pushed else images | {task.image}
+    return {registry_of(image) for image in images if image}
+
+
+def is_tag(image: str) -> bool:
+    """Return whether this is a name that a registry could resolve, and not a digest or an id."""
+    return bool(_NAME.fullmatch(image)) and not _ID.fullmatch(image)
 
 
 def _is_host(word: str) -> bool:

@@ -25,6 +25,7 @@ from meshswarm.cli import (
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.doctor.finding import Level
 from meshswarm.cli.overlay_status import Transport
+from meshswarm.cli.registry.rows import login_row
 from meshswarm.cli.stack_changes import Change
 from meshswarm.cli.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.control.why import Exit, SlotReport, WhyReport
@@ -37,7 +38,7 @@ from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
-from tools.references import disk_keys, entry_keys, manager_keys, network_keys
+from tools.references import disk_keys, entry_keys, manager_keys, network_keys, registry_keys
 from tools.references.source import fields_of, keys_of
 
 
@@ -116,6 +117,7 @@ SECTIONS = (
             "completed_slots": "Slots that completed and do not run again, except those of jobs",
             "runtime": one_of(RuntimeKind),
             "image": "Its image",
+            "image_digest": "The digest that its tasks run; `null` if nodes resolve the name",
             "ports": "Published ports, as `PUBLISHED:TARGET`",
         },
     ),
@@ -126,7 +128,7 @@ SECTIONS = (
         {
             "rollout": "The last rollout",
             "run": "The run of a job",
-            "revisions": "Kept revisions: `number`, `created_at`, `image`, `command`",
+            "revisions": "Each with `number`, `created_at`, `image`, `image_digest`, `command`",
             "virtual_addresses": "Its address in each network that spans hosts",
             "tasks": "Its tasks",
         },
@@ -328,6 +330,7 @@ SECTIONS = (
         },
     ),
     *(Section(*one) for one in disk_keys.SECTIONS),
+    Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(
         "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT

@@ -11,9 +11,19 @@ from meshswarm.compose import assembly, convert, dependencies, ports, project_fi
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
-from meshswarm.model import addresses, node
+from meshswarm.model import addresses, node, registry
 from meshswarm.store import revisions
-from meshswarm.store.handlers import agents, configs, entry, files, jobs, members, placements, users
+from meshswarm.store.handlers import (
+    agents,
+    configs,
+    entry,
+    files,
+    jobs,
+    members,
+    placements,
+    registries,
+    users,
+)
 
 
 @frozen
@@ -83,6 +93,11 @@ LIMITS = {
             _number(addresses.MAX_ADDRESSED_TASKS),
             "Further tasks get no address in it, and do not reach the others",
         ),
+    ),
+    "Registries": (
+        Limit("Logins", _number(registries.MAX_LOGINS), "Further ones are refused"),
+        Limit("Bytes of a login", _number(registries.MAX_LOGIN_BYTES), "The login is refused"),
+        Limit("Time to resolve a tag", f"{registry.ASK_S:g} s", "The deploy warns and goes on"),
     ),
     "The HTTP entry": (
         Limit("Certificates", _number(entry.MAX_CERTIFICATES), "Further ones are not ordered"),

@@ -14,6 +14,7 @@ from meshswarm.cli.messages import say
 from meshswarm.cli.options import Options
 from meshswarm.cli.output import show
 from meshswarm.cli.progress import wait
+from meshswarm.cli.registry.deploying import resolved_service
 from meshswarm.cli.rows import effects
 from meshswarm.cli.wait_state import Goal
 from meshswarm.client import Client
@@ -25,6 +26,8 @@ from meshswarm.entry.traefik import START_FILE, service_of, start_file
 from meshswarm.errors import Conflict, Invalid, RolledBack
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.model.resolve import Resolve
+from meshswarm.registries.pins import pinned, present_digest
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
 from meshswarm.store.entry_commands import ConfigureEntry
 from meshswarm.store.handlers.files import is_as_asked
@@ -39,9 +42,11 @@ async def put_entry(
     settings = evolve(_present_settings(view), **changes)
     _check(view, settings)
     _check_for_outage(view, settings)
+    resolve = Resolve.ALWAYS if "image" in changes else Resolve.CHANGED
+    spec = await resolved_service(client, service_of(settings), resolve)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
     await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
-    commands = [PutService(spec=service_of(settings)), *_attachments(view)]
+    commands = [PutService(spec=spec), *_attachments(view)]
     for command in commands:
         done += (await client.propose(command)).effects
     show(options, effects(done))
@@ -68,7 +73,9 @@ async def _restore(client: Client, former: EntrySettings, failed: EntrySettings)
     service, spec = view.service_named(ENTRY), service_of(former)
     if service is None or _present_settings(view) != failed:
         return
-    if spec.task != service_of(failed).task and is_as_asked(spec.task, service.spec.task):
+    has_changed = spec.task != service_of(failed).task
+    spec = pinned(spec, present_digest(view, spec))
+    if has_changed and is_as_asked(spec.task, service.spec.task):
         await client.propose(ConfigureEntry(settings=former))
         await client.propose(PutConfig(name=ENTRY, data=_config(former)))
         await client.propose(PutService(spec=spec))

@@ -8,7 +8,9 @@ import typer
 from meshswarm.cli.arguments import Service, Services
 from meshswarm.cli.messages import say
 from meshswarm.cli.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.registry.options import Pull, ResolveImage, WithRegistryAuth
 from meshswarm.cli.service_update import flags
+from meshswarm.model.resolve import Resolve
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,6 +25,9 @@ def update(
     force: Annotated[
         bool, typer.Option("--force", help="Replace the tasks even if nothing changed.")
     ] = False,
+    pull: Pull = False,
+    resolve: ResolveImage = Resolve.ALWAYS,
+    with_logins: WithRegistryAuth = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -37,10 +42,15 @@ def update(
     Example: `meshswarm service update shop_web --image shop:2 --env-add MODE=fast`
     """
     from meshswarm.cli.carry_out import carry_out
+    from meshswarm.cli.registry.deploying import ImageUpdate
     from meshswarm.cli.service_update import spec_edits
     from meshswarm.cli.wait_state import Goal
 
     changes = flags.edits(given)
+    if pull and resolve is not Resolve.ALWAYS:
+        raise typer.BadParameter(f"give either --pull or --resolve-image {resolve.value}")
+    has_image = given["image"] is not None
+    image = ImageUpdate(has_image=has_image, pull=pull, resolve=resolve, with_logins=with_logins)
     carry_out(
         options_of(ctx, output),
         spec_edits.put(service, changes, say),
@@ -48,6 +58,7 @@ def update(
         detach=detach,
         timeout_s=timeout,
         goal=Goal(is_step=True, is_restart=force),
+        amend=image.apply,
     )
 
 

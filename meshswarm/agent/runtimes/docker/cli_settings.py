@@ -4,14 +4,19 @@ The file (`~/.docker/config.json`, or in DOCKER_CONFIG) is read each time: login
 agent runs, some every 12 hours.
 """
 
+import base64
 import os
+import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, field, frozen
 from docker import auth, errors
 from docker.utils.config import load_general_config
+
+from meshswarm.errors import Invalid
+from meshswarm.model.registry import HUB, Credentials
 
 _PROXIES = {
     "httpProxy": "HTTP_PROXY",
@@ -22,15 +27,87 @@ _PROXIES = {
 }
 """The file's keys, and the variables that Compose derives from them."""
 
+_UNREADABLE = (errors.DockerException, ValueError, TypeError, AttributeError)
+
 
 @frozen
 class Login:
     """How to log in to a registry."""
 
-    header: bytes = b""
+    header: bytes = field(default=b"", repr=False)
     """The value of the login header; empty if there is no login, as for public images."""
     problem: str = ""
     """Why the login could not be read; empty if nothing went wrong."""
+    secrets: tuple[str, ...] = field(default=(), repr=False)
+
+    @staticmethod
+    def of(host: str, credentials: Credentials) -> "Login":
+        """Return the login with these credentials."""
+        basic = base64.b64encode(f"{credentials.username}:{credentials.password}".encode())
+        secrets = (basic.decode(), credentials.password, credentials.identity_token)
+        return Login(auth.encode_header(auth_config(host, credentials)), secrets=secrets)
+
+    @property
+    def headers(self) -> dict[str, bytes]:
+        """Return the headers that give the login to the engine."""
+        return {"X-Registry-Auth": self.header} if self.header else {}
+
+    def hidden_in(self, message: str) -> str:
+        """Return a registry's message without the password, in case it repeats the request."""
+        for secret in filter(None, self.secrets):
+            message = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", message)
+        return message
+
+
+def auth_config(host: str, credentials: Credentials) -> dict[str, str]:
+    """Return a login as the engine's API takes it."""
+    return {
+        "serveraddress": auth.INDEX_URL if host == HUB else host,
+        "username": credentials.username,
+        "password": credentials.password,
+        "identitytoken": credentials.identity_token,
+    }
+
+
+def logins_for(repository: str, of_cluster: Login) -> Iterator[Login]:
+    """Yield the logins to try: the cluster's, then the host's or none.
+
+    So an expired login of the cluster stops no pull that works without it.
+    """
+    if of_cluster.header:
+        yield of_cluster
+    of_host = login_for(repository)
+    yield evolve(of_host, problem=of_host.problem or of_cluster.problem)
+
+
+def credentials_for(host: str) -> Credentials | None:
+    """Return what `docker login` has stored for a registry, in its file or a credential helper.
+
+    :raises Invalid: if the file or the helper fails.
+    """
+    try:
+        found = auth.load_config().resolve_authconfig(host)
+    except _UNREADABLE as error:
+        # Other errors may quote the file.
+        why = error if isinstance(error, errors.DockerException) else "its file is damaged"
+        message = f"cannot read this host's login for {host}: {why}"
+        raise Invalid(message, hint=f"docker login {host}") from None
+    values = {key.lower(): str(text) for key, text in (found or {}).items() if text}
+    credentials = Credentials(
+        username=values.get("username", ""),
+        password=values.get("password", ""),
+        identity_token=values.get("identitytoken", ""),
+    )
+    return credentials if credentials.password or credentials.identity_token else None
+
+
+def has_login(host: str) -> bool:
+    """Return whether the file names the registry. No helper runs, since it may ask the user."""
+    try:
+        config = auth.load_config()
+    except _UNREADABLE:
+        return False
+    return host in map(auth.resolve_index_name, (*config.auths, *config.cred_helpers))
 
 
 def login_for(repository: str) -> Login:
@@ -38,7 +115,7 @@ def login_for(repository: str) -> Login:
     registry, _ = auth.resolve_repository_name(repository)
     try:
         return _login_for(registry)
-    except (errors.DockerException, ValueError, TypeError, AttributeError) as error:
+    except _UNREADABLE as error:
         return Login(problem=f"its login could not be read: {error.__cause__ or error}")
 
 

@@ -12,6 +12,7 @@ from docker import errors
 from docker.types import CancellableStream
 from docker.utils import decode_json_header, version_lt
 
+from meshswarm.agent.runtimes.docker.cli_settings import Login
 from meshswarm.agent.runtimes.docker.clients import Made
 from meshswarm.agent.runtimes.docker.container_spec import archive_of
 from meshswarm.agent.runtimes.docker.descriptions import held_of, is_for_platform, oci_platform
@@ -357,12 +358,16 @@ class Engine(EngineConnection):
                     raise
 
     def pull(
-        self, image: str, platform: str | None, given_up: Callable[[], bool], is_here: bool
+        self,
+        image: str,
+        platform: str | None,
+        given_up: Callable[[], bool],
+        is_here: bool,
+        of_cluster: Login | None = None,
     ) -> None:
-        """Pull an image with the host's registry logins; stop if `given_up` returns True
-        meanwhile."""
+        """Pull an image with the cluster's or the host's login; stop once `given_up` is true."""
         with self._changes(Reason.PULL_FAILED) as client:
-            pull(client, image, platform, given_up, is_here=is_here)
+            pull(client, image, platform, given_up, is_here=is_here, of_cluster=of_cluster)
 
     # --- streams ----------------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ a sentence of ours; from others the wrapping is removed.
 import re
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.model.registry import RegistryAnswer, Verdict, registry_of
 from meshswarm.model.task import Reason
 
 _WRAPPING = re.compile(
@@ -95,6 +96,28 @@ _REGISTRY = re.compile(r'(?:Get|Head) "https?://([^/"]+)[^"]*": (?:.*: )?(.+)')
 """Matches the message of an engine that cannot talk to the registry: the registry, and the
 innermost cause."""
 
+_DENIED = re.compile(
+    r"unauthorized|authentication required|no basic auth|authorization failed|forbidden|"
+    r"access denied|denied:|: denied$|^denied$|incorrect username",
+    re.IGNORECASE,
+)
+_UNKNOWN = re.compile(r"(manifest|name) unknown|not found|invalid reference", re.IGNORECASE)
+
+
+def is_denial(message: str) -> bool:
+    """Return whether the engine's message says that a registry wants a login, or another one."""
+    return _DENIED.search(message) is not None
+
+
+def registry_refusal(message: str) -> RegistryAnswer:
+    """Return the meaning of the engine's message about a failed request to a registry."""
+    message = " ".join(message.split())[:500]
+    cause = found[2] if (found := _REGISTRY.search(message)) else message
+    if is_denial(message):
+        return RegistryAnswer(Verdict.DENIED, cause)
+    is_unknown = _UNKNOWN.search(message) is not None
+    return RegistryAnswer(Verdict.UNKNOWN_IMAGE if is_unknown else Verdict.NO_ANSWER, cause)
+
 
 def failure_of(message: str, otherwise: Reason) -> RuntimeFailure:
     """Return the engine's error with its reason, or with `otherwise` if the message is unknown."""
@@ -135,8 +158,11 @@ def pull_failure(
     failure = failure_of(message, Reason.PULL_FAILED)
     why = failure.message
     if unreached := _REGISTRY.search(message):
-        why = f"the registry {unreached[1]} does not answer ({unreached[2]})"
+        verb = "refuses access" if is_denial(message) else "does not answer"
+        why = f"the registry {unreached[1]} {verb} ({unreached[2]})"
     place = "" if is_here else "is not on this node and "
     what = f"image {image} {place}cannot be pulled: {why}"
     what += f" ({problem})" if problem else ""
+    if is_denial(message):
+        what += f"; `meshswarm registry login {registry_of(image.split()[0])}` stores a login"
     return RuntimeFailure(failure.reason, what)

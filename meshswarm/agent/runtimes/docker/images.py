@@ -12,6 +12,7 @@ from meshswarm.agent.disks.space import DiskLow
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker import descriptions, pull_policy
 from meshswarm.agent.runtimes.docker.engine import Engine
+from meshswarm.agent.runtimes.docker.registries import Registries
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
@@ -34,6 +35,7 @@ class Images:
     ) -> None:
         self._engine, self._change, self._pulls, self._board = engine, change, pulls, board
         self.require_space: Callable[[str], Awaitable[None]] | None = None
+        self.registries = Registries(engine.host)
         self._pulled_now: set[str] = set()
         self._pulling: weakref.WeakValueDictionary[str, asyncio.Lock] = (
             weakref.WeakValueDictionary()
@@ -110,7 +112,10 @@ class Images:
                 self._board.note_pull(task_id, image)
                 self._pulled_now.add(image)
                 log.info("docker pulls image=%s", image)
-                await self._pulls.run(self._engine.pull, image, platform, given_up.is_set, is_here)
+                login = await self.registries.login_for(image)
+                await self._pulls.run(
+                    self._engine.pull, image, platform, given_up.is_set, is_here, login
+                )
                 if not await self._change(self._engine.has_image, image, platform):
                     what = descriptions.image_for(image, platform)
                     message = f"the registry sent {image}, but the engine does not have {what}"

@@ -1,18 +1,17 @@
-"""Pull an image with this host's login for its registry."""
+"""Pull an image with the cluster's or this host's login for its registry."""
 
 import json
 import logging
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 import requests
 from docker import APIClient
 from docker.utils import parse_repository_tag
 
-from meshswarm.agent.runtimes.docker.cli_settings import login_for
+from meshswarm.agent.runtimes.docker.cli_settings import Login, logins_for
 from meshswarm.agent.runtimes.docker.descriptions import image_for
-from meshswarm.agent.runtimes.docker.errors import pull_failure
+from meshswarm.agent.runtimes.docker.errors import is_denial, pull_failure
 
 log = logging.getLogger(__name__)
 
@@ -27,41 +26,55 @@ def pull(
     given_up: Callable[[], bool],
     *,
     is_here: bool = False,
+    of_cluster: Login | None = None,
 ) -> None:
     """Pull an image; stop if `given_up` returns True meanwhile. Raises `RuntimeFailure`.
 
     Public images need no login, so a login that cannot be read matters only if the pull fails. With
     `is_here` the engine has an older image of that name.
     """
-    refusal = partial(pull_failure, is_here=is_here)
-    repository, tag = parse_repository_tag(image)
-    wish = {"fromImage": repository, "tag": tag or "latest"}
-    wish |= {"platform": platform} if platform is not None else {}
+    name, _, digest = image.partition("@")
+    repository, tag = parse_repository_tag(name)
+    query = {"fromImage": repository, "tag": digest or tag or "latest"}
+    query |= {"platform": platform} if platform is not None else {}
     image = image_for(image, platform)
-    login = login_for(repository)
-    if login.problem:
-        log.warning("docker pulls image=%s without a login: %s", image, login.problem)
+    for login in logins_for(repository, of_cluster or Login()):
+        if login.problem:
+            log.warning("docker pulls image=%s without a login: %s", image, login.problem)
+        error = _attempt(client, query, login, given_up)
+        if error is None:
+            return
+        if not is_denial(error):
+            break
+    raise pull_failure(image, login.hidden_in(error or ""), login.problem, is_here=is_here)
+
+
+def _attempt(
+    client: APIClient, query: Mapping[str, str], login: Login, given_up: Callable[[], bool]
+) -> str | None:
+    """Pull with one login, and return the error; None if there was none."""
     response = client.post(
         f"{client.base_url}/v{client.api_version}/images/create",
-        params=wish,
-        headers={"X-Registry-Auth": login.header} if login.header else {},
+        params=query,
+        headers=login.headers,
         stream=True,
         timeout=STALL_S,
     )
     try:
         if response.status_code >= 400:
-            raise refusal(image, message_of(response.content), login.problem)
+            return message_of(response.content)
         for line in response.iter_lines():
             if given_up():
-                return
-            if error := _error_in(json.loads(line)):
-                raise refusal(image, error, login.problem)
+                break
+            if message := _error_in(json.loads(line)):
+                return message
     except (requests.ReadTimeout, requests.ConnectionError) as error:
         if "timed out" not in str(error).lower():
             raise
-        raise refusal(image, f"its registry sent nothing for {STALL_S:g} s") from error
+        return f"its registry sent nothing for {STALL_S:g} s"
     finally:
         response.close()
+    return None
 
 
 def _error_in(said: Mapping[str, Any]) -> str:

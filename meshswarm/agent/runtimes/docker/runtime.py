@@ -124,6 +124,7 @@ class DockerRuntime:
         self._networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
         self._images = Images(self._engine, self._change, self._pulls, self.board)
+        self.registries = self._images.registries
         self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name)
         self._seeds = Seeds(self._engine, self._changes)
         self._pre_start = PreStart(
@@ -163,6 +164,7 @@ class DockerRuntime:
                         await self.refresh()
         finally:
             self._engine.close()
+            self.registries.close()
 
     def guard_pulls(self, require_space: Callable[[str], Awaitable[None]]) -> None:
         """Let `require_space` refuse each pull, by raising `DiskLow`."""

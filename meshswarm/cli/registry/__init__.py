@@ -1,0 +1,1 @@
+"""`meshswarm registry`, and the digests and logins that a deploy needs."""

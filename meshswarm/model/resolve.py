@@ -1,0 +1,11 @@
+"""Define when tags are resolved. The command line's start needs this, and no other model."""
+
+from enum import Enum
+
+
+class Resolve(Enum):
+    """When a deploy asks registries for the digests of tags, as in `docker stack deploy`."""
+
+    ALWAYS = "always"
+    CHANGED = "changed"
+    NEVER = "never"

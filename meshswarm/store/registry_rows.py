@@ -1,0 +1,28 @@
+"""Find the nodes that can talk to registries, and those that pull from one."""
+
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.registry import registries_of
+from meshswarm.model.service import RuntimeKind
+from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
+from meshswarm.store.view import View
+
+
+def engine_nodes(view: View) -> list[Node]:
+    """Return the nodes whose engines can be asked now, the managers first."""
+    found = (
+        node
+        for node in view.sorted_nodes()
+        if node.state is NodeState.READY
+        and RuntimeKind.DOCKER in node.description.runtimes
+        and node.description.engine_version
+        and not is_earlier(node, WITH_TRANSFERS)
+    )
+    return sorted(found, key=lambda node: node.role is not NodeRole.MANAGER)
+
+
+def pulls_from(view: View, node_id: NodeId, host: str) -> bool:
+    """Return whether a live task of the node has an image of this registry."""
+    live = {(one.service_id, one.revision): one for one in view.tasks_on(node_id) if one.is_live}
+    specs = (view.spec_of(task).task for task in live.values())
+    return any(host in registries_of(spec, view.images) for spec in specs)

@@ -1,0 +1,158 @@
+"""A private registry, two engines, and a tag that moves. `a` is the manager, `b` a worker."""
+
+import base64
+import contextlib
+import io
+import json
+from pathlib import Path
+
+import pytest
+
+from meshswarm.cli.main import main
+from meshswarm.errors import Unavailable
+from meshswarm.model.node import NodeRole
+from meshswarm.store.registry_rows import engine_nodes
+from tests.support.dev import eventually
+from tests.support.registry import HOST, PASSWORDS, USER, Registry
+from tests.support.shop_hosts import view
+from tools.rig.fleet import fleet
+
+pytestmark = pytest.mark.engines
+
+COMPOSE = f"""
+name: t
+services:
+  web:
+    image: {HOST}/app:1
+    command: [/busybox, sleep, "1000"]
+    network_mode: none
+    stop_signal: SIGKILL
+    deploy:
+      mode: global
+      placement: {{constraints: ["node.hostname != ${{SPARED:-none}}"]}}
+      update_config: {{parallelism: 0, monitor: 1ms}}
+      rollback_config: {{parallelism: 0, monitor: 1ms}}
+"""
+
+
+class User:
+    """Runs commands, and keeps all that they print."""
+
+    def __init__(self, hosts, capsys, monkeypatch):
+        self.hosts, self._capsys, self._monkeypatch = hosts, capsys, monkeypatch
+        self.printed = ""
+
+    def run(self, line, code=0, spared="none"):
+        self._monkeypatch.setenv("SPARED", spared)
+        ended = main(["--context", str(self.hosts.context), *line.split()])
+        text = "".join(self._capsys.readouterr())
+        self.printed += f"$ {line}\n{text}"
+        assert code == ended, self.printed
+        return text
+
+    def log_in(self, password, code=0):
+        typed = io.TextIOWrapper(io.BytesIO(f"{password}\n".encode()))
+        self._monkeypatch.setattr("sys.stdin", typed)
+        return self.run(f"registry login {HOST} -u {USER} --password-stdin", code)
+
+    def digest(self):
+        return json.loads(self.run("service inspect t_web -o json"))["image_digest"]
+
+    def versions(self):
+        engines = self.hosts.engines
+        return {
+            one.host: engines[one.host].docker("exec", one.id, "/busybox", "cat", "/version")
+            for one in self.hosts.running("t_web")
+        }
+
+
+@pytest.fixture
+def user(tmp_path, capsys, monkeypatch):
+    with fleet("a", "b") as hosts:
+        (tmp_path / "compose.yml").write_text(COMPOSE)
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+        monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+        made = User(hosts, capsys, monkeypatch)
+        eventually(lambda: len(roles(hosts)) == 2)
+        made.run("node demote b")
+        eventually(lambda: roles(hosts) == [NodeRole.MANAGER, NodeRole.WORKER])
+        yield made
+
+
+def roles(hosts):
+    with contextlib.suppress(Unavailable):
+        return [node.role for node in engine_nodes(view(hosts))]
+    return []
+
+
+def basic(password):
+    return base64.b64encode(f"{USER}:{password}".encode()).decode()
+
+
+def test_a_private_image_runs_with_the_same_bits_everywhere(user):
+    registry = Registry(user.hosts.rig)
+    registry.start("a")
+    registry.start("b")
+    _deploy_with_the_login_of_docker(user, registry)
+    _move_the_tag_and_renew_the_login(user, registry)
+    _lose_the_registry(user, registry)
+    _search_for_passwords(user)
+    Path("/tmp/pins-printed").write_text(user.printed)  # DEBUG
+
+
+def _deploy_with_the_login_of_docker(user, registry):
+    first = registry.publish("one")
+    Path("config.json").write_text(json.dumps({"auths": {HOST: {"auth": basic(PASSWORDS[0])}}}))
+    assert "`--with-registry-auth` takes" in user.run("plan")
+    assert "refuses this login" in user.log_in(PASSWORDS[1], code=4)
+    assert "warning: image" not in user.run("deploy --with-registry-auth", spared="a")
+    assert (first, {"b": "one"}) == (user.digest(), user.versions())
+
+
+def _move_the_tag_and_renew_the_login(user, registry):
+    first, second = user.digest(), registry.publish("two")
+    assert f"{first[:19]} -> {second[:19]}" in user.run("plan", spared="a")
+    registry.set_password(PASSWORDS[1])
+    assert "renew the login" in user.run("service update t_web --pull", code=4)
+    before = user.hosts.running("t_web")
+    assert "updated" in user.log_in(PASSWORDS[1])
+    assert before == user.hosts.running("t_web")
+    user.run("deploy --resolve-image changed")
+    assert {"a": "one", "b": "one"} == user.versions()
+    user.run("service update t_web --pull")
+    assert (second, {"a": "two", "b": "two"}) == (user.digest(), user.versions())
+    user.run("service rollback t_web")
+    assert (first, {"a": "one", "b": "one"}) == (user.digest(), user.versions())
+    user.run(f"service update t_web --pull --image {HOST}/app:none", code=5)
+
+
+def _lose_the_registry(user, registry):
+    third = registry.publish("three")
+    user.run("deploy", spared="b")
+    registry.stop()
+    user.run("service update t_web --pull", code=7)
+    assert "--no-check" in user.log_in(PASSWORDS[1], code=7)
+    assert f"using {third[:19]}" in user.run("deploy --timeout 60")
+    assert {"a": "three", "b": "three"} == user.versions()
+
+
+def _search_for_passwords(user):
+    for line in ("registry ls -o json", "cluster log", "secret ls", "ps -o json"):
+        user.run(line)
+    assert f"store the login for {HOST}" in user.printed
+    words = [one.encode() for password in PASSWORDS for one in (password, basic(password))]
+    places = {"output": user.printed.encode()}
+    processes = [path for name in ("cmdline", "environ") for path in _of_processes(user, name)]
+    for path in (*user.hosts.folder.rglob("*"), *processes):
+        with contextlib.suppress(OSError):  # a process or file has gone
+            if path.is_file() and not path.is_symlink() and path.name != "busybox":
+                places[str(path)] = path.read_bytes()
+    assert processes
+    assert [] == [place for place, data in places.items() if any(one in data for one in words)]
+
+
+def _of_processes(user, name):
+    rig = user.hosts.rig
+    pids = [rig.run(host, "ip", "netns", "pids", rig.namespace(host)) for host in "ab"]
+    return [Path("/proc", pid, name) for pid in " ".join(pids).split()]
