@@ -162,7 +162,7 @@ async def put_stack(
     """
     from meshswarm.cli.carry_out import warn_of_names
     from meshswarm.cli.output import show
-    from meshswarm.cli.registry.deploying import resolved_stack, tell_moved_tags
+    from meshswarm.cli.registry.deploying import resolved_stack, tell_of_digests
     from meshswarm.cli.rows import effects
     from meshswarm.cli.stack_changes import replica_changes
     from meshswarm.cli.task_warnings import warn_of_volumes
@@ -190,7 +190,7 @@ async def put_stack(
     outcome = await client.propose(PutStack(spec=spec))
     if on_accepted is not None:
         await on_accepted(client)
-    tell_moved_tags(before, spec.services)
+    tell_of_digests(before, spec.services)
     for change in replica_changes(before, spec):
         say(change)
     warn_of_volumes(before, spec.services)

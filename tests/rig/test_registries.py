@@ -74,7 +74,7 @@ def user(tmp_path, capsys, monkeypatch):
         monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
         made = User(hosts, capsys, monkeypatch)
-        eventually(lambda: len(roles(hosts)) == 2)
+        eventually(lambda: len(roles(hosts)) == 2 and bool(view(hosts).members))
         made.run("node demote b")
         eventually(lambda: roles(hosts) == [NodeRole.MANAGER, NodeRole.WORKER])
         yield made

@@ -17,6 +17,7 @@ from meshswarm.registries.logins import check_login, store_login
 from meshswarm.registries.pins import Unresolved, known_digest, pinned, present_digest
 from meshswarm.registries.resolving import TABLES, resolve_digests, resolve_stack
 from meshswarm.store.commands import Command, PutService
+from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
 _ERRORS = {Verdict.DENIED: Denied, Verdict.UNKNOWN_IMAGE: NotFound, Verdict.NO_ANSWER: Unavailable}
@@ -36,8 +37,11 @@ async def resolved_service(client: Client, spec: ServiceSpec, resolve: Resolve) 
     return pinned(spec, digests[spec.name])
 
 
-def tell_moved_tags(before: View, specs: Iterable[ServiceSpec]) -> None:
-    """Print the services that change because their tag means another image now."""
+def tell_of_digests(before: View, specs: Sequence[ServiceSpec]) -> None:
+    """Print the tags that mean another image now, and the nodes that ignore digests."""
+    older = [node.name for node in before.sorted_nodes() if is_earlier(node, WITH_TRANSFERS)]
+    if older and any(spec.task.image_digest for spec in specs):
+        say(f"warning: these nodes ignore digests until you upgrade them: {', '.join(older)}")
     for spec in specs:
         old, new = present_digest(before, spec), spec.task.image_digest
         if old and new and old != new:
@@ -64,7 +68,7 @@ class ImageUpdate:
             spec = await _newest(client, spec)
         elif self.has_image:
             spec = await resolved_service(client, spec, self.resolve)
-        tell_moved_tags(view, [spec])
+        tell_of_digests(view, [spec])
         # A new digest replaces the tasks, so `--force` need not do that again.
         return [evolve(put, spec=spec), *(restart if spec == put.spec else ())]
 

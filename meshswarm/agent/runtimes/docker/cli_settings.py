@@ -86,7 +86,10 @@ def credentials_for(host: str) -> Credentials | None:
     :raises Invalid: if the file or the helper fails.
     """
     try:
-        found = auth.load_config().resolve_authconfig(host)
+        config = auth.load_config()
+        if helper := _missing_helper(config, host):
+            raise errors.DockerException(f"{helper} is not installed")
+        found = config.resolve_authconfig(host)
     except _UNREADABLE as error:
         # Other errors may quote the file.
         why = error if isinstance(error, errors.DockerException) else "its file is damaged"
@@ -121,13 +124,18 @@ def login_for(repository: str) -> Login:
 
 def _login_for(registry: str) -> Login:
     config, problem = auth.load_config(), ""
-    store = config.get_credential_store(registry)
-    helper = f"docker-credential-{store}"
-    if store and shutil.which(helper) is None:
+    if helper := _missing_helper(config, registry):
         problem = f"its login could not be read: {helper} is not installed on the node"
         config = auth.AuthConfig({"auths": config.auths})
     found = config.resolve_authconfig(registry)
     return Login(header=auth.encode_header(found) if found else b"", problem=problem)
+
+
+def _missing_helper(config: auth.AuthConfig, registry: str) -> str:
+    """Return the registry's credential helper if it is not installed, or else an empty string."""
+    store = config.get_credential_store(registry)
+    helper = f"docker-credential-{store}"
+    return helper if store and shutil.which(helper) is None else ""
 
 
 def proxies_for(host: str) -> dict[str, str]:
