@@ -20,6 +20,7 @@ from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.heartbeat_vouching import HeartbeatVouching
 from meshswarm.cluster.last_heard import HeardReport, LastHeard
 from meshswarm.cluster.proposals import Proposals
+from meshswarm.cluster.registry_logins import RegistryLogins
 from meshswarm.cluster.route_feed import RouteFeed
 from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
@@ -100,6 +101,7 @@ class AgentSessions:
         """The managers that get the next report, at most `ANSWER_S` from now."""
         self._asked_at = -ASK_AGAIN_S
         self.routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
+        self._logins = RegistryLogins(endpoint, lambda: driver.hub.view, vault, managers)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})

@@ -30,7 +30,6 @@ from meshswarm.cluster.membership import Membership
 from meshswarm.cluster.outdated_data import note_outdated, set_outdated_aside
 from meshswarm.cluster.proposals import Proposals
 from meshswarm.cluster.reachability import Reachability
-from meshswarm.cluster.registry_logins import RegistryLogins
 from meshswarm.cluster.relay import Relay
 from meshswarm.cluster.rosters import Rosters
 from meshswarm.cluster.rpc_handlers import RpcHandlers
@@ -217,9 +216,6 @@ class ManagerNode:
             self._identity.cluster_id,
             self._identity.cluster_name,
             self._identity.name,
-        )
-        self._logins = RegistryLogins(
-            self._endpoint, lambda: self.driver.hub.view, self.vault, self._membership.manager
         )
         self._relay = Relay(
             self.driver, self.sessions, self._heard, self._endpoint, self._membership.manager

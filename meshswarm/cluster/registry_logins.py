@@ -19,14 +19,14 @@ from meshswarm.store.view import View
 
 
 class RegistryLogins:
-    """Registers a manager's calls about registries. `managers` returns a manager by its id."""
+    """Registers a manager's calls about registries."""
 
     def __init__(
         self,
         endpoint: Endpoint,
         view: Callable[[], View],
         vault: SecretEncryption,
-        managers: Callable[[NodeId], Peer | None],
+        managers: Callable[[], tuple[Peer, ...]],
     ) -> None:
         self._endpoint = endpoint
         self._view = view
@@ -50,13 +50,14 @@ class RegistryLogins:
                 node_id, host, view = NodeId(node), registry_of(image), self._view()
             case _:
                 raise Invalid("the request must name a node and an image")
-        me = self._managers(self._endpoint.id)
+        managers = {peer.id: peer for peer in self._managers()}
+        me = managers.get(self._endpoint.id)
         if me is None:
             raise Unavailable("this node is no longer a manager")
         is_due = host in view.registry_logins and (
-            self._managers(node_id) is not None
+            node_id in managers
             or pulls_from(view, node_id, host)
-            or not any(self._managers(one.id) for one in engine_nodes(view))
+            or not any(one.id in managers for one in engine_nodes(view))
         )
         login = self._opened(view, host) if is_due else ()
         link = NodeLink(node_id, self._endpoint.link(me))

@@ -13,7 +13,7 @@ from meshswarm.cli.main import main
 from meshswarm.cluster.registry_logins import RegistryLogins
 from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.errors import Denied, Invalid
-from meshswarm.mesh.keys import KeyPair
+from meshswarm.mesh.keys import generate
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.registry import LOGIN, RESOLVE, Credentials, host_of, registry_of, sealed_name
@@ -97,13 +97,13 @@ class Manager(FakeClient):
 
     def __init__(self):
         super().__init__(cluster_of("a", "b", "c"))
-        pair = KeyPair.generate()
+        pair = generate()
         me = SimpleNamespace(id=pair.id, public_key=pair.public)
         self.vault = SecretEncryption(
             pair, lambda: (me,), lambda: self.view, self.read, self.propose, lambda: True
         )
         self._handlers = {}
-        RegistryLogins(self, lambda: self.view, self.vault, {self.id: me}.get)
+        RegistryLogins(self, lambda: self.view, self.vault, lambda: (self,))
 
     def on_call(self, method, handler, roles):
         self._handlers[method] = handler

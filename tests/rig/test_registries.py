@@ -98,7 +98,6 @@ def test_a_private_image_runs_with_the_same_bits_everywhere(user):
     _move_the_tag_and_renew_the_login(user, registry)
     _lose_the_registry(user, registry)
     _search_for_passwords(user)
-    Path("/tmp/pins-printed").write_text(user.printed)  # DEBUG
 
 
 def _deploy_with_the_login_of_docker(user, registry):

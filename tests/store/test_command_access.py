@@ -17,6 +17,7 @@ from meshswarm.store import commands, job_commands, volume_commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
+from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then
@@ -89,6 +90,7 @@ def kind_of(command: Simple) -> str:
 
 def test_each_command_for_deployers_has_an_example_here() -> None:
     for_deployers = {kind for kind, row in REGISTRY.items() if row.needs is AccessRole.DEPLOY}
+    for_deployers -= {PutRegistryLogin, RemoveRegistryLogin}  # they belong to no stack
     assert for_deployers == {type(command) for command in about("shop")}
 
 

@@ -1,7 +1,7 @@
 """Make the rows of `registry ls`. Pure. The keys of rows are the JSON contract."""
 
 from meshswarm.cli.output import Column, Listing, Row
-from meshswarm.cli.timestamps import instant
+from meshswarm.cli.rows import instant
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.store.view import View
 
