@@ -164,5 +164,6 @@ def pull_failure(
     what = f"image {image} {place}cannot be pulled: {why}"
     what += f" ({problem})" if problem else ""
     if is_denial(message):
-        what += f"; `meshswarm registry login {registry_of(image.split()[0])}` stores a login"
+        host = registry_of(image.partition(" ")[0])
+        what += f"; to store or renew a login: `meshswarm registry login {host}`"
     return RuntimeFailure(failure.reason, what)

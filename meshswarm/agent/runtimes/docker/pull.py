@@ -38,6 +38,7 @@ def pull(
     query = {"fromImage": repository, "tag": digest or tag or "latest"}
     query |= {"platform": platform} if platform is not None else {}
     image = image_for(image, platform)
+    error: str | None = None
     for login in logins_for(repository, of_cluster or Login()):
         if login.problem:
             log.warning("docker pulls image=%s without a login: %s", image, login.problem)

@@ -51,6 +51,7 @@ class RegistryCalls(EngineConnection):
     def digest(self, image: str, of_cluster: Login) -> RegistryAnswer:
         """Return the digest of a tag: that of the index, if the image has several platforms."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            answer = RegistryAnswer(Verdict.NO_ANSWER)
             for login in logins_for(repository_of(image), of_cluster):
                 answer = _digest(client, image, login)
                 if answer.verdict is not Verdict.DENIED:
