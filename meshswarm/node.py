@@ -24,6 +24,7 @@ from meshswarm.cluster.locked_manager import LockedManager
 from meshswarm.cluster.manager_node import ManagerNode, Restored
 from meshswarm.cluster.outdated_data import Outdated
 from meshswarm.cluster.rosters import MANAGERS
+from meshswarm.cluster.transfer_reminders import TransferReminders
 from meshswarm.datadir import DataDir
 from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.errors import Conflict, MeshswarmError
@@ -163,6 +164,7 @@ async def _serve(
                 for name, part in (
                     ("manager", manager),
                     ("certificates", certificates),
+                    ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
                     ("agent", agent),
                     ("role", roles),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),

@@ -35,10 +35,13 @@ from meshswarm.agent.stats import serve_stats
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Probed, TaskRecord
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.agent.volumes.transfers import Transfers
 from meshswarm.encryption.data_keys import DataKey
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.ids import TaskId
+from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
@@ -138,6 +141,7 @@ class Agent:
         self._serve_registries()
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
+        self._volumes = self._transfers(settings, identity)
         self._pipes = PipeServer(endpoint, self._runtime_of)
         self._entry = self._entry_feed(root)
 
@@ -166,6 +170,16 @@ class Agent:
             if runtime.kind is RuntimeKind.DOCKER:
                 watch.serve(endpoint, runtime, settings.docker_host, me)
         return watch
+
+    def _transfers(self, settings: AgentSettings, me: AgentIdentity) -> Transfers:
+        engine = settings.docker_host if RuntimeKind.DOCKER in self._runtimes else None
+        return Transfers(
+            self._endpoint,
+            VolumeData(engine, me.cluster_id, me.node_id, me.name),
+            self._session.propose,
+            self._session.reach,
+            lambda what, size: self._space.require(what, engine_bytes=size),
+        )
 
     def _traffic_of(
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
@@ -198,6 +212,7 @@ class Agent:
             "agent contact": self._note_contact,
             "agent prober": self._prober.run,
             "agent lock": self._follow_lock,
+            "agent volumes": self._volumes.run,
         }
         if self._disks is not None:
             parts["agent disks"] = self._disks.run
@@ -239,6 +254,10 @@ class Agent:
         if self._has_leases():
             self._save_contact()
         log.info("announced a restart within=%gs", restart_ms / 1_000)
+
+    async def reach(self, node_id: NodeId) -> NodeLink:
+        """Return the way to a node's agent. Raises `Unavailable`."""
+        return await self._session.reach(node_id)
 
     async def leave(self) -> None:
         """Take this node out of the cluster. Its tasks move first. Raises the cluster's refusal, or

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 
 from meshswarm.cli.output import Row
 from meshswarm.cli.rows import instant, is_restarting, node_name
+from meshswarm.cli.transfer_events import transfer_events
 from meshswarm.control.node_events import FORGOT, LEADER
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import Node, NodeState
@@ -78,6 +79,7 @@ def past(view: View) -> list[Event]:
     for service in view.services.values():
         found += _service_past(view, service)
         found += _endpoints_past(view, service)
+    found += (Event(**fields) for fields in transfer_events(None, view))
     for node in view.nodes.values():
         found += _node_past(node)
     for name, table in _plain_tables(view):
@@ -104,6 +106,7 @@ def changes(before: View, after: View) -> list[Event]:
         found += _node_changes(before.nodes.get(node.id), node, after.clock_ms)
     for node in _gone(before.nodes, after.nodes):
         found.append(_node(node, "removed", after.clock_ms))
+    found += (Event(**fields) for fields in transfer_events(before, after))
     found += _endpoint_changes(before, after)
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
     for (name, old), (_, new) in tables:
@@ -119,7 +122,7 @@ def _order(event: Event) -> tuple[int, int]:
 
     For example a node is lost, so its tasks are lost, so new tasks replace them.
     """
-    kinds = ("node", "config", "secret", "service", "stack", "rollout", "task")
+    kinds = ("node", "volume", "config", "secret", "service", "stack", "rollout", "task")
     if event.kind == "endpoint":
         return event.at_ms, len(kinds) + 2
     later = 0

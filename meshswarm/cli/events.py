@@ -169,6 +169,7 @@ def _tables() -> "tuple[Table, ...]":
         Table.ROLLOUTS,
         Table.STACKS,
         Table.TASKS,
+        Table.VOLUME_TRANSFERS,
         Table.CONFIGS,
         Table.SECRETS,
     )

@@ -39,6 +39,7 @@ TABLES = (
     Table.RUNS,
     Table.JOBS,
     Table.HELD_VOLUMES,
+    Table.VOLUME_TRANSFERS,
     Table.NETWORKS,
 )
 LINES_MAX = 20

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli import volume_move
 from meshswarm.cli.complete import complete_node
 from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.listing import Filters, Watch, show_list
@@ -117,3 +118,7 @@ def _node_id(view: "View", text: str) -> "NodeId":
             if node_id == text and node_id not in view.nodes:
                 return node_id
     return view.find_node(text).id
+
+
+app.command("move")(volume_move.move)
+app.command("moves")(volume_move.moves)

@@ -32,6 +32,7 @@ from meshswarm.store.log_entry import request_of
 from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.node_commands import AnnounceRestart
 from meshswarm.store.outcome import Outcome
+from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices
 
@@ -379,7 +380,9 @@ def _check_agent(peer: Peer, command: Command) -> None:
     """Raise `Denied` if an agent proposes a command that is not about its own node."""
     if isinstance(command, RemoveMember) and command.member_id == peer.id:
         return  # the node leaves the cluster
-    if not isinstance(command, RegisterNode | ReportTasks | AnnounceRestart):
+    if not isinstance(
+        command, RegisterNode | ReportTasks | AnnounceRestart | ClaimTransfer | ReportTransfer
+    ):
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)
     if command.node_id != peer.id:
         raise Denied(f"{peer.name} may only report about itself, not about node {command.node_id}")

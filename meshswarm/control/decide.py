@@ -17,6 +17,7 @@ from meshswarm.control.pass_state import MAX_COMMANDS, PassState
 from meshswarm.control.reaper import reap
 from meshswarm.control.schedule import explain_waiting, place
 from meshswarm.control.services import reconcile
+from meshswarm.control.transfers import drive_transfers
 from meshswarm.control.volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.service import Service
@@ -102,6 +103,7 @@ def _decided(
     give_up_tasks(whatif, dirty, judged.silent_ms, liveness, policy)
     changed = None if dirty is None else dirty | whatif.changed
     move_misfits(whatif, changed)
+    drive_transfers(whatif)
     fire_jobs(whatif)
     if changed is not None:
         changed |= whatif.changed
@@ -201,8 +203,9 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
                 may_fit = True
             case Table.HELD_VOLUMES:
                 may_fit |= was_forgotten(view, key)
-            case Table.STACKS | Table.REVISIONS | Table.CONFIGS:
-                pass
+            case Table.VOLUME_TRANSFERS:
+                transfer = view.volume_transfers.get(key)
+                may_fit |= transfer is None or not transfer.phase.is_open
     found |= _services_ordered_by(view, found, placed)
     waiting = _services_waiting(view)
     if may_fit or claims_change:

@@ -30,6 +30,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.preempt import lesser, make_room
 from meshswarm.control.score import Score, Standing, recent_failures
 from meshswarm.control.spread_tree import Path, branches
+from meshswarm.control.transfer_locks import UNLOCKED, locked_nodes
 from meshswarm.control.volume_homes import Home, home_of, is_being_left, opened, why_not_home
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
@@ -61,6 +62,8 @@ class Group:
     """Tasks whose resources are free before the members start."""
     home: Home | None = None
     """The nodes that have the members' volumes; None if they may start anywhere."""
+    locked: frozenset[NodeId] = UNLOCKED
+    """The nodes that a transfer of volumes closes to the members."""
 
     @property
     def name(self) -> str:
@@ -113,9 +116,13 @@ def explain_waiting(whatif: PassState, service_id: ServiceId) -> None:
             if (task.revision, home) not in told:
                 why = why_nowhere(whatif, spec, task.service_name, home=home)
                 told[task.revision, home] = why
-            reason, message = Reason.NO_SUITABLE_NODE, told[task.revision, home]
+            reason, message = _reason_of(home), told[task.revision, home]
         if message and message != task.status.message:
             whatif.do(ExplainTask(task_id=task.id, reason=reason, message=message))
+
+
+def _reason_of(home: Home | None) -> Reason:
+    return Reason.VOLUME_TRANSFER if home and home.transfer else Reason.NO_SUITABLE_NODE
 
 
 def _are_alike(view: View, service: Service) -> bool:
@@ -213,7 +220,8 @@ def _groups(
                 stopping.setdefault(task.slot, []).append(task.id)
         elif task.node_id is None:
             waiting.append(task)
-    members: dict[tuple[int, frozenset[TaskId], Home | None], list[Waiting]] = {}
+    members: dict[tuple[int, frozenset[TaskId], Home | None, frozenset[NodeId]], list[Waiting]]
+    members = {}
     revisions = whatif.view.revisions[service.id]
     everyone: list[Waiting] = [*_by_claim(whatif, waiting), *drafts]
     if followers_of(whatif.view, service.spec.name):
@@ -224,7 +232,12 @@ def _groups(
         leaving = stopping.get(one.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
         home = home_of(whatif, service, one.slot, revisions[one.revision].task)
-        members.setdefault((one.revision, predecessors, home), []).append(one)
+        locked = locked_nodes(
+            whatif.view, revisions[one.revision].task, service.spec.name, one.slot
+        )
+        if home is not None and home.transfer:
+            locked |= home.nodes
+        members.setdefault((one.revision, predecessors, home, locked), []).append(one)
     groups = [
         Group(
             service=service,
@@ -233,8 +246,9 @@ def _groups(
             members=group,
             predecessors=predecessors,
             home=home,
+            locked=locked,
         )
-        for (revision, predecessors, home), group in members.items()
+        for (revision, predecessors, home, locked), group in members.items()
     ]
     # Tasks that fit one node only are placed first.
     groups.sort(key=lambda group: 2 if group.home is None else not group.home.is_firm)
@@ -306,8 +320,9 @@ def _candidates(whatif: PassState, group: Group) -> Sequence[Node]:
     """Return the nodes that are ready for the group's members, in no order."""
     home, spec = group.home, group.spec
     if home is None:
-        return whatif.candidates(spec)
-    rows = (whatif.view.nodes.get(node_id) for node_id in home.nodes)
+        ready = whatif.candidates(spec)
+        return [node for node in ready if node.id not in group.locked] if group.locked else ready
+    rows = (whatif.view.nodes.get(node_id) for node_id in home.nodes - group.locked)
     nodes = [
         opened(home, node, whatif.now_ms)
         for node in rows
@@ -417,9 +432,11 @@ def _leave_waiting(whatif: PassState, group: Group, left: Sequence[Waiting]) -> 
         spec = whatif.view.revisions[group.service.id][group.revision].task
         message = why_nowhere(whatif, spec, group.name, home=group.home)
         for one in drafts:
-            whatif.do(evolve(one, reason=Reason.NO_SUITABLE_NODE, message=message))
+            whatif.do(evolve(one, reason=_reason_of(group.home), message=message))
     if not whatif.is_full:
         only = None if group.home is None else group.home.nodes
+        if group.locked:
+            only = frozenset(whatif.view.nodes if only is None else only) - group.locked
         make_room(whatif, group.service, group.spec, [_id_of(one) for one in left], only=only)
 
 

@@ -11,6 +11,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.preempt import make_room
 from meshswarm.control.restart import Successor, restart_of, successor
 from meshswarm.control.slots import Slot, slots_of
+from meshswarm.control.transfer_locks import locked_nodes
 from meshswarm.ids import NodeId, TaskId, digest_id
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.resources import DeviceGrant
@@ -160,6 +161,8 @@ def draft(
             make_room(whatif, service, spec, [task_id], only=(node.id,))
             return None
         devices = granted(node, spec, load)
+    if node_id in locked_nodes(view, spec, service.spec.name, slot.number):
+        return None
     reason, message = following.reason, following.message
     if before and not message:
         reason = Reason.WAITS_FOR_PREDECESSOR

@@ -19,6 +19,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
+from meshswarm.store.transfer_rows import title_of, transfer_using
 from meshswarm.store.view import View
 from meshswarm.store.volume_rows import owner_of, places_of, slot_of
 
@@ -40,6 +41,8 @@ class Home:
     """Whether the slot itself used the volumes, not only another service."""
     unnamed: str = ""
     """The name in `places` that stands for the slot's unnamed volumes."""
+    transfer: str = ""
+    """The transfer of these volumes for which the slot waits, in words."""
 
 
 def home_of(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
@@ -60,6 +63,7 @@ def home_of(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> H
         is_firm=homes[0].is_firm,
         is_own=any(home.is_own for home in homes),
         unnamed=next((home.unnamed for home in homes if home.unnamed), ""),
+        transfer=next((home.transfer for home in homes if home.transfer), ""),
     )
 
 
@@ -105,7 +109,17 @@ def _own_home(whatif: PassState, service: Service, slot: int, spec: TaskSpec) ->
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
     places = tuple(sorted(found.items()))
-    return Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
+    home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
+    return _with_transfer(view, home) if view.volume_transfers else home
+
+
+def _with_transfer(view: View, home: Home) -> Home:
+    """Let the slot wait if one of its volumes is being moved, restored or backed up."""
+    for name, nodes in home.places:
+        for node_id in sorted(nodes):
+            if (row := transfer_using(view, node_id, name)) is not None:
+                return evolve(home, is_firm=True, transfer=title_of(view, row))
+    return home
 
 
 class _Others:
@@ -192,6 +206,8 @@ def why_not_home(
 
     Return "" if such a node takes it. `loads` are the loads of these nodes.
     """
+    if home.transfer:
+        return f"it waits for {home.transfer}"
     if not home.nodes:
         places = "; ".join(f"{volume} on {_names(view, on)}" for volume, on in home.places)
         lost = [(volume, on) for volume, on in home.places if all(is_lost(view, one) for one in on)]

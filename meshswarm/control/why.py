@@ -25,6 +25,7 @@ from meshswarm.control.rollout_turns import began_ms
 from meshswarm.control.schedule import why_nowhere
 from meshswarm.control.slot_steps import slots_wanted
 from meshswarm.control.slots import Slot
+from meshswarm.control.transfer_locks import tell_transfers
 from meshswarm.control.volume_homes import home_of, opened, waits_there
 from meshswarm.control.warnings import warnings_of
 from meshswarm.ids import NodeId, TaskId
@@ -163,6 +164,7 @@ def _summary(
             )
         lines += tell_rollout(view, service, slots, now_ms)
     lines += tell_leaving(view, service, now_ms)
+    lines += tell_transfers(view, service, [slot.number for slot in slots])
     lines += warnings_of(view, service)
     lines += tell_low_disks(view, service)
     if not any(node.state is NodeState.READY for node in view.nodes.values()):
@@ -290,6 +292,8 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
         node = view.nodes[slot.node_id]
         return {node.name: _against(view, service, slot, spec, node, None)}
     home = home_of(PassState(view, view.clock_ms), service, slot.number, spec)
+    if home is not None and home.transfer:
+        return {}
     if home is not None and home.is_firm:
         lacks = (f"lacks {', '.join(name for name, _ in home.places)}, which it must have",)
         return {

@@ -20,6 +20,7 @@ from meshswarm.cli import (
     simulate_output,
     task_list,
     top_rows,
+    volume_move,
     why,
 )
 from meshswarm.cli.doctor import command as doctor
@@ -38,7 +39,14 @@ from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
-from tools.references import disk_keys, entry_keys, manager_keys, network_keys, registry_keys
+from tools.references import (
+    disk_keys,
+    entry_keys,
+    manager_keys,
+    network_keys,
+    registry_keys,
+    transfer_keys,
+)
 from tools.references.source import fields_of, keys_of
 
 
@@ -331,6 +339,7 @@ SECTIONS = (
     ),
     *(Section(*one) for one in disk_keys.SECTIONS),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
+    Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(
         "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT
@@ -341,7 +350,7 @@ SECTIONS = (
         keys_of(event_history.Event.row),
         {
             "at": "When it happened",
-            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, "
+            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `volume`, "
             "`stack`, `config`, `secret` or `user`",
             "name": "What it happened to; for `user`, who asked",
             "event": "What happened",

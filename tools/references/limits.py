@@ -7,6 +7,7 @@ from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
+from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
@@ -22,6 +23,7 @@ from meshswarm.store.handlers import (
     members,
     placements,
     registries,
+    transfers,
     users,
 )
 
@@ -56,6 +58,11 @@ LIMITS = {
         Limit("Managers", _number(members.MAX_MANAGERS), REFUSED),
         Limit("Nodes", _number(agents.MAX_NODES), "The node is refused"),
         Limit("Services", _number(users.MAX_SERVICES), REFUSED),
+        Limit(
+            "Unfinished moves and restores of volumes", _number(transfers.MAX_TRANSFERS), REFUSED
+        ),
+        Limit("Volumes that move together", _number(transfers.MAX_VOLUMES), REFUSED),
+        Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),
         Limit("Replicas of a service", _number(users.MAX_REPLICAS), REFUSED),
         Limit(
             "Tasks, ended ones included",

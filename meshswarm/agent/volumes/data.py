@@ -37,9 +37,11 @@ _END = bytes(2 * tarfile.BLOCKSIZE)
 
 
 class VolumeData:
-    """The data of the volumes in the engine at `host`. All errors are `MeshswarmError`s."""
+    """The data of the volumes in the engine at `host`, if any. All errors are `MeshswarmError`s."""
 
-    def __init__(self, host: str, cluster_id: ClusterId, node_id: NodeId, node_name: str) -> None:
+    def __init__(
+        self, host: str | None, cluster_id: ClusterId, node_id: NodeId, node_name: str
+    ) -> None:
         self._host, self._ids, self.node_name = host, (cluster_id, node_id), node_name
         self._calls = Calls("volume", MAX_STREAMS)
         self._connecting = asyncio.Lock()
@@ -64,6 +66,12 @@ class VolumeData:
         await self._call(engine.drop_volume, name)
         if await self.labels(name) is not None:
             raise Unavailable(f"{name} on {self.node_name} is still in use")
+
+    async def empty(self, name: str) -> None:
+        """Delete the files of an unused volume, if this process can reach its folder."""
+        await self.check_unused(name)
+        if (folder := await self._folder(name)) is not None:
+            await self._call(folders.empty, folder)
 
     async def check_unused(self, name: str, *, may_run: bool = False) -> list[str]:
         """Return the containers of this node's tasks that mount the volume.
@@ -93,10 +101,15 @@ class VolumeData:
         return self._root and (await self._call(shutil.disk_usage, self._root)).free
 
     @asynccontextmanager
-    async def reading(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Yield the pieces of the volume's archive. They end with an error unless it is whole."""
+    async def reading(
+        self, name: str, *, is_still: bool = False
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Yield the pieces of the volume's archive. They end with an error unless it is whole.
+
+        With `is_still`, a file that is seen to change is an error too.
+        """
         engine, folder = await self._engine(), await self._folder(name)
-        pack = partial(folders.pack, folder) if folder else partial(engine.pack, name)
+        pack = partial(folders.pack, folder, is_still) if folder else partial(engine.pack, name)
 
         async def pieces() -> AsyncIterator[bytes]:
             tail = b""
@@ -198,6 +211,8 @@ class VolumeData:
     def _connect(self) -> "VolumeEngine":
         from meshswarm.agent.runtimes.docker.volume_engine import VolumeEngine
 
+        if self._host is None:
+            raise Invalid(f"{self.node_name} runs no containers, so it has no volumes")
         engine = VolumeEngine(self._host, 2 * MAX_STREAMS, *self._ids)
         engine.remove_helpers()
         self._root = engine.visible_root() if folders.is_possible() else None

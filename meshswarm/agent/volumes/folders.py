@@ -35,10 +35,11 @@ def is_possible() -> bool:
     return b"GNU tar" in subprocess.run(["tar", "--version"], capture_output=True).stdout
 
 
-def pack(folder: Path, output: socket.socket) -> None:
-    """Write the folder's archive to `output`."""
-    options = ("--create", "--format=posix", "--sparse", "--warning=none")
-    _run(*_TAR, *options, f"--directory={folder}", ".", stdout=output.fileno(), fine=FILES_CHANGED)
+def pack(folder: Path, is_still: bool, output: socket.socket) -> None:
+    """Write the folder's archive to `output`. If it `is_still`, no file may change meanwhile."""
+    options = ("--create", "--format=posix", "--sparse", "--warning=no-file-ignored")
+    fine = 0 if is_still else FILES_CHANGED
+    _run(*_TAR, *options, f"--directory={folder}", ".", stdout=output.fileno(), fine=fine)
 
 
 def unpack(folder: Path, source: socket.socket) -> None:
@@ -54,10 +55,15 @@ def unpack(folder: Path, source: socket.socket) -> None:
 
 def replace(folder: Path, staged: Path) -> None:
     """Give the folder the content of `staged`. Hard links make this fast and repeatable."""
-    _run("find", f"{folder}/", "-mindepth", "1", "-delete")
+    empty(folder)
     is_same_disk = folder.stat().st_dev == staged.stat().st_dev
     _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder))
     sync(folder)
+
+
+def empty(folder: Path) -> None:
+    """Delete everything in the folder."""
+    _run("find", f"{folder}/", "-mindepth", "1", "-delete")
 
 
 def sync(folder: Path) -> None:

@@ -7,7 +7,7 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
-from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.news.news import News
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
@@ -30,7 +30,7 @@ NEWS |= News(
 )
 
 NEWS |= News(
-    classes=frozenset({VolumeTransfer, *get_args(TransferCommand)}),
+    classes=frozenset({VolumeTransfer, TransferKind, TransferPhase, *get_args(TransferCommand)}),
     members={Reason: frozenset({"VOLUME_TRANSFER"})},
     tables=frozenset({Table.VOLUME_TRANSFERS}),
 )
