@@ -101,6 +101,8 @@ def test_the_service_follows_its_data(scene: Scene) -> None:
     done = scene.move("--to", target)
     assert (0, True) == (done.returncode, "moved" in done.stdout), done.stderr
     scene.settles_on(target)
+    node_id = view(scene.hosts).node_ids[target]
+    assert node_id in scene.hosts.engines[target].docker("volume", "inspect", "t_data")
     assert "done: the move of t_data" in scene.cli.run("events", "--filter", "kind=volume")
 
 
@@ -112,7 +114,7 @@ def test_obstacles_are_found_before_the_service_stops(scene: Scene) -> None:
     here.docker("rm", "mine")
     there.docker("volume", "create", "t_data")
     assert "has a volume t_data already" in scene.move("--to", target).stderr
-    there.docker("volume", "rm", "t_data")
+    scene.cli.run("volume", "rm", "t_data", "--node", target, "--force")
     assert before == scene.hosts.running("t_db")
 
 

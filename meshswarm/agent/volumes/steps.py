@@ -53,7 +53,6 @@ class Step:
             case TransferPhase.CHECKING:
                 await self._check(name)
             case TransferPhase.COPYING:
-                await self._discard(name)
                 await self._receive(name)
             case TransferPhase.CLEANING:
                 await self._data.remove(name)
@@ -85,6 +84,7 @@ class Step:
     async def _receive(self, name: str) -> None:
         link = await self._reach(self._row.source)
         found = await _described(link, name)
+        await self._discard(name)
         await self._data.create(name, {**found.labels, MOVE_LABEL: self._row.id})
         if not await self._is_ours(name):
             raise self._taken(name)
@@ -95,7 +95,11 @@ class Step:
         self.size_bytes += size_bytes
 
     async def _discard(self, name: str) -> None:
+        # A cluster that was recovered from an old log may not know that the move was completed.
+        # Then tasks have used this copy, and it may be the only one.
         if await self._is_ours(name):
+            if await self._data.check_unused(name, may_run=True):
+                raise self._taken(name)
             await self._data.empty(name)  # an engine on a full disk cannot remove volumes
             await self._data.remove(name)
 
@@ -106,7 +110,8 @@ class Step:
         node = self._data.node_name
         return Conflict(
             f"{node} has a volume {name} already",
-            hint=f"if nobody needs its data, run `docker volume rm {name}` on {node}",
+            hint=f"if nobody needs its data, run `meshswarm volume rm {name} --node {node} "
+            "--force`",
         )
 
 

@@ -54,9 +54,13 @@ class VolumeEngine(Engine):
         return found
 
     def make_volume(self, name: str, labels: Mapping[str, str]) -> None:
-        """Create a volume of the local driver. Nothing happens if it exists."""
+        """Create a volume of the local driver. Nothing happens if it exists.
+
+        Labels that name another node as the volume's creator are changed to name this one.
+        """
+        own = {key: value for key, value in self._ours.items() if key in labels}
         with self._changes(Reason.MOUNT_FAILED) as client:
-            client.create_volume(name, labels=dict(labels))
+            client.create_volume(name, labels={**labels, **own})
 
     def visible_root(self) -> Path | None:
         """Return the folder of all volumes, if this process sees it as containers do.
