@@ -15,6 +15,7 @@ from meshswarm.cli.rows import instant, is_restarting, node_name
 from meshswarm.cli.transfer_events import transfer_events
 from meshswarm.control.node_events import FORGOT, LEADER
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
+from meshswarm.model.job import Run
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
@@ -33,7 +34,7 @@ class Event:
 
     at_ms: int
     kind: str
-    """task, endpoint, service, rollout, node, stack, config or secret; user for a command."""
+    """task, endpoint, service, rollout, backup, node, stack, config, secret; user for a command."""
     name: str
     """`SERVICE.SLOT` for a task, and the user's name for a command."""
     event: str
@@ -80,6 +81,7 @@ def past(view: View) -> list[Event]:
         found += _service_past(view, service)
         found += _endpoints_past(view, service)
     found += (Event(**fields) for fields in transfer_events(None, view))
+    found += _backups(view, view.runs.values())
     for node in view.nodes.values():
         found += _node_past(node)
     for name, table in _plain_tables(view):
@@ -108,6 +110,7 @@ def changes(before: View, after: View) -> list[Event]:
         found.append(_node(node, "removed", after.clock_ms))
     found += (Event(**fields) for fields in transfer_events(before, after))
     found += _endpoint_changes(before, after)
+    found += _backups(after, (r for key, r in after.runs.items() if before.runs.get(key) != r))
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
     for (name, old), (_, new) in tables:
         found += _plain_changes(name, old, new, after.clock_ms)
@@ -122,7 +125,7 @@ def _order(event: Event) -> tuple[int, int]:
 
     For example a node is lost, so its tasks are lost, so new tasks replace them.
     """
-    kinds = ("node", "volume", "config", "secret", "service", "stack", "rollout", "task")
+    kinds = ("node", "volume", "config", "secret", "service", "stack", "rollout", "backup", "task")
     if event.kind == "endpoint":
         return event.at_ms, len(kinds) + 2
     later = 0
@@ -281,6 +284,16 @@ def _rollout(view: View, rollout: Rollout) -> Event:
         service=name,
         stack=service.spec.stack if service else None,
     )
+
+
+def _backups(view: View, runs: Iterable[Run]) -> Iterator[Event]:
+    """Yield the end of each run that backs up a volume, under the volume's name."""
+    for run in runs:
+        service = view.services.get(run.service_id)
+        if service and service.spec.backup and run.ended_at_ms is not None:
+            event = _service(service, run.phase.value, run.ended_at_ms, run.message)
+            volume = service.spec.backup.volume
+            yield evolve(event, kind="backup", name=volume, reason=run.reason.value)
 
 
 # --- nodes, and objects without states ------------------------------------------------------------

@@ -167,6 +167,7 @@ def _tables() -> "tuple[Table, ...]":
         Table.SERVICES,
         Table.REVISIONS,
         Table.ROLLOUTS,
+        Table.RUNS,
         Table.STACKS,
         Table.TASKS,
         Table.VOLUME_TRANSFERS,

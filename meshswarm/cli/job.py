@@ -143,6 +143,11 @@ def logs(
     options = options_of(ctx, output, stale=stale)
     view = _read(options)
     chosen = _chosen(view, view.find_job(job), number)
+    if view.services[chosen.service_id].spec.backup is not None:
+        say(f"a backup has no tasks that write logs; its run is {chosen.phase.value}")
+        if chosen.message:
+            say(chosen.message)
+        return
     target = view.services[chosen.service_id].spec.name
     request = request_of([target], follow, tail, since, until, timestamps)
     ask(options, lambda client: print_logs(client, options, request))

@@ -251,6 +251,8 @@ def _run_of(view: View, service: Service) -> Iterator[SlotProgress]:
     if run is not None and run.phase is not RunPhase.COMPLETE:
         failed = f", {run.failed} failed" if run.failed else ""
         why = run.message or f"{run.completed} of its slots are complete{failed}"
+        if service.spec.backup is not None:
+            why = run.message or f"it backs up {service.spec.backup.volume}"
         name = service.spec.name
         yield SlotProgress(name=name, service=name, state=run.phase.value, why=why)
 

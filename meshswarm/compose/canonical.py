@@ -125,7 +125,7 @@ class _Resolver:
             found.setdefault("ipam", {})
         if "file" in found:
             found["file"] = values.absolute(place, found["file"], self._home)
-        return {key: value for key, value in found.items() if not key.startswith("x-")}
+        return {k: v for k, v in found.items() if k == "x-meshswarm" or not k.startswith("x-")}
 
     @property
     def _home(self) -> str:

@@ -28,6 +28,7 @@ from meshswarm.compose.interpolate import Variables, is_clean
 from meshswarm.compose.project import Project, SourceFile, variables_of
 from meshswarm.compose.project_files import FilePacker, Look, Taken, Writable, with_files
 from meshswarm.compose.stack_name import normalised
+from meshswarm.compose.volume_backups import with_backups
 from meshswarm.compose.yaml_source import MAIN, Origin
 from meshswarm.model.stack import StackSpec
 
@@ -145,7 +146,7 @@ def check(root: yaml_source.Mapping, session: Session, read: Read) -> None:
     section = value_types.section(cursor)
     _check_left_out(session)
     if section is not None:
-        convert.stack_spec(section, name=session.name, read=read)
+        with_backups(convert.stack_spec(section, name=session.name, read=read)[0], section)
 
 
 def _check_left_out(session: Session) -> None:
@@ -186,7 +187,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
     )
     builds = image_builds.to_build(root.get("services", {}), name)
     return Loaded(
-        spec=spec,
+        spec=with_backups(spec, root),
         files=files,
         warnings=(),
         without_replicas=silent,

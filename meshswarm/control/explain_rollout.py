@@ -112,10 +112,13 @@ def tell_run(view: View, service: Service, slots: Sequence[Slot], now_ms: int) -
     tally = tally_of(view, service, slots)
     running = sum(slot.live is not None and slot.live.is_healthy for slot in tally.open)
     failed = f", {len(tally.failed)} failed" if tally.failed else ""
-    yield (
-        f"{len(tally.complete)} of {len(slots)} slots of the job {name} are complete{failed}; "
-        f"{running} {'runs' if running == 1 else 'run'}"
-    )
+    if service.spec.backup is not None:
+        yield f"the job {name} backs up the volume {service.spec.backup.volume}"
+    else:
+        yield (
+            f"{len(tally.complete)} of {len(slots)} slots of the job {name} are complete{failed}; "
+            f"{running} {'runs' if running == 1 else 'run'}"
+        )
     if run.phase.is_over:
         yield f"its run is over, {run.phase.value}: {run.message}"
         if run.phase is RunPhase.FAILED:

@@ -41,6 +41,13 @@ class Tally:
 def reconcile_run(whatif: PassState, service: Service) -> list[CreateTask]:
     """Continue, stop or end the run; return the new tasks that still need a node."""
     run = whatif.view.runs[service.id]
+    if service.spec.backup is not None:
+        _watch_backup(whatif, service, run)
+        return []
+    return _run_tasks(whatif, service, run)
+
+
+def _run_tasks(whatif: PassState, service: Service, run: Run) -> list[CreateTask]:
     slots = _wanted(whatif, service)
     tally = tally_of(whatif.view, service, slots)
     run = _judged(whatif, service, run, tally)
@@ -189,6 +196,19 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
         f"{len(tally.complete)} of {ended + len(tally.open)} slots were"
     )
     return evolve(counted, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message)
+
+
+def _watch_backup(whatif: PassState, service: Service, run: Run) -> None:
+    """Fail a backup at its deadline. `cluster.volume_backups` records each other end."""
+    deadline_s = service.spec.active_deadline_s
+    if run.phase.is_over or deadline_s is None:
+        return
+    deadline_ms = run.started_at_ms + round(deadline_s * 1_000)
+    if deadline_ms > whatif.now_ms:
+        whatif.look_again(service.id, deadline_ms)
+        return
+    message = f"the backup was not complete after {deadline_s:g} s, its `timeout`"
+    _write(whatif, evolve(run, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message))
 
 
 def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet | None:

@@ -136,6 +136,8 @@ class RunReason(Enum):
     """A user stopped the run."""
     DEPENDENCY = "dependency"
     """A service that the run depends on will never reach the required condition."""
+    BACKUP_FAILED = "backup_failed"
+    """The run could not back up its volume."""
 
 
 @frozen(kw_only=True)

@@ -16,6 +16,7 @@ from meshswarm.model.probe import Probes
 from meshswarm.model.resources import DeviceRequest, Resources
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.volume import LostNode, Mount
+from meshswarm.model.volume_backup import BackupSpec
 
 
 class RuntimeKind(Enum):
@@ -271,6 +272,8 @@ class ServiceSpec:
     on_lost_node: LostNode = LostNode.WAIT
     """The rule for a slot whose volumes are on a node that is down."""
     endpoint_mode: EndpointMode = EndpointMode.VIP
+    backup: BackupSpec | None = None
+    """The backup of a volume that a job's run makes, in place of running tasks."""
     task: TaskSpec
 
     def __attrs_post_init__(self) -> None:

@@ -234,5 +234,9 @@ def _of_service(spec: ServiceSpec, view: View) -> Iterator[Touched]:
     for mount in spec.task.mounts:
         if mount.kind is MountKind.VOLUME and mount.source is not None:
             yield Touched("volume", name_for(mount.source, spec.name, "1"))
+    if spec.backup is not None:
+        yield Touched("volume", spec.backup.volume)
+        if spec.backup.service is not None:
+            yield service_named(spec.backup.service, view)
     if spec.task.network_service is not None:
         yield service_named(spec.task.network_service, view)

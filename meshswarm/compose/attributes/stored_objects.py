@@ -1,8 +1,9 @@
 """The attributes of objects that outlive tasks: volumes, networks, configs and secrets."""
 
 from meshswarm.compose import files, networks, value_types
-from meshswarm.compose.attributes.notation import Rows, ignored, later, refused, yes
+from meshswarm.compose.attributes.notation import Rows, ignored, later, refused, under, yes
 from meshswarm.compose.value_types import text, written
+from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 
 VOLUME: Rows = (
     yes("name", text, "The name in the engine; default: STACK_VOLUME", empty_is_unset=True),
@@ -14,6 +15,21 @@ VOLUME: Rows = (
     yes("driver", text, "The driver; default: local", empty_is_unset=True),
     yes("driver_opts", value_types.options, "The options of the driver"),
     yes("labels", value_types.labels, "Labels, set at creation"),
+    yes("x-meshswarm", value_types.section, "Settings that Compose does not have"),
+    yes("x-meshswarm.backup", value_types.section, "Backups by the job STACK_VOLUME-backup"),
+    *under(
+        "x-meshswarm.backup",
+        yes("schedule", text, "A cron expression; without it, only `job run` makes a backup"),
+        yes("timezone", text, "The time zone of the schedule: Europe/Paris (UTC)"),
+        yes("before", value_types.command_or_line, "A command to run in the container first"),
+        yes("service", text, "The service in which `before` runs, if several mount the volume"),
+        yes("keep", value_types.whole(1, MAX_KEPT_BACKUPS), "The number of kept backups (7)"),
+        yes("to", text, "The node that keeps them; default: that of the data", empty_is_unset=True),
+        yes(
+            "node", text, "The node to read, if several have the volume", empty_is_unset=True
+        ),
+        yes("timeout", value_types.duration, "The time after which a backup has failed (6h)"),
+    ),
 )
 
 NETWORK: Rows = (

@@ -3,10 +3,12 @@
 from typing import get_args
 
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
+from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.registry import RegistryLogin
-from meshswarm.model.service import TaskSpec
+from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import Reason
+from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.news.news import News
@@ -33,4 +35,9 @@ NEWS |= News(
     classes=frozenset({VolumeTransfer, TransferKind, TransferPhase, *get_args(TransferCommand)}),
     members={Reason: frozenset({"VOLUME_TRANSFER"})},
     tables=frozenset({Table.VOLUME_TRANSFERS}),
+)
+NEWS |= News(
+    classes=frozenset({BackupSpec}),
+    attributes={ServiceSpec: frozenset({"backup"})},
+    members={RunReason: frozenset({"BACKUP_FAILED"})},
 )
