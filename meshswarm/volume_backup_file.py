@@ -40,8 +40,8 @@ class Note:
 class Packer:
     """Turns a volume's archive into a backup: `head`, `pack` of each piece, and `tail`.
 
-    It follows the archive's members, since an engine ends an archive without an error if a file
-    shrinks while it is read.
+    It follows the archive's members to find their end, where the checksum takes the place of the
+    padding. So it also notices an archive that breaks off.
     """
 
     def __init__(self, note: Note) -> None:

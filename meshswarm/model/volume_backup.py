@@ -11,7 +11,13 @@ from meshswarm.ids import NodeId, TaskId
 
 MAKE, KEEP, LIST = "backup.make", "backup.keep", "backup.list"
 READ, REMOVE = "backup.read", "backup.remove"
+STAGE, PUT, DISCARD = "restore.stage", "restore.put", "restore.discard"
 """The methods of agents."""
+
+PIECES_IN_FLIGHT = 8
+
+SILENCE_S = 600.0
+"""How long an upload may stand still before it is given up."""
 
 MAX_KEPT_BACKUPS = 1_000
 """How many backups of one volume a schedule may keep."""
@@ -69,8 +75,20 @@ class KeptBackup:
 
     name: str
     size_bytes: int
-    created_at_ms: int
     path: str
+
+
+@frozen(kw_only=True)
+class Upload:
+    """The upload of a backup for a restore."""
+
+    id: str = field(validator=matches_re("[a-z0-9]{1,32}"))
+    """The id that the restore's transfer will have."""
+    volume: str = field(validator=matches_re(VOLUME_NAME))
+    force: bool = False
+    """Whether the volume may exist already."""
+    piece: int = 0
+    """The number of the piece that a call brings."""
 
 
 def backup_name(volume: str, started_at_ms: int, run: int) -> str:

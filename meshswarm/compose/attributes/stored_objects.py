@@ -25,9 +25,7 @@ VOLUME: Rows = (
         yes("service", text, "The service in which `before` runs, if several mount the volume"),
         yes("keep", value_types.whole(1, MAX_KEPT_BACKUPS), "The number of kept backups (7)"),
         yes("to", text, "The node that keeps them; default: that of the data", empty_is_unset=True),
-        yes(
-            "node", text, "The node to read, if several have the volume", empty_is_unset=True
-        ),
+        yes("node", text, "The node to read, if several have the volume", empty_is_unset=True),
         yes("timeout", value_types.duration, "The time after which a backup has failed (6h)"),
     ),
 )

@@ -1,0 +1,1 @@
+"""`meshswarm volume backup`, `volume restore` and `volume backups`."""
