@@ -25,6 +25,7 @@ from meshswarm.cluster.manager_node import ManagerNode, Restored
 from meshswarm.cluster.outdated_data import Outdated
 from meshswarm.cluster.rosters import MANAGERS
 from meshswarm.cluster.transfer_reminders import TransferReminders
+from meshswarm.cluster.volume_backups import BackupRunner
 from meshswarm.datadir import DataDir
 from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.errors import Conflict, MeshswarmError
@@ -165,6 +166,7 @@ async def _serve(
                     ("manager", manager),
                     ("certificates", certificates),
                     ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
+                    ("backups", manager and BackupRunner(manager, agent.reach)),
                     ("agent", agent),
                     ("role", roles),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),

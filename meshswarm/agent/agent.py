@@ -35,6 +35,7 @@ from meshswarm.agent.stats import serve_stats
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Probed, TaskRecord
+from meshswarm.agent.volume_backups.server import BackupServer
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.transfers import Transfers
 from meshswarm.encryption.data_keys import DataKey
@@ -141,7 +142,7 @@ class Agent:
         self._serve_registries()
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
-        self._volumes = self._transfers(settings, identity)
+        self._volumes = self._transfers(settings, identity, data_dir)
         self._pipes = PipeServer(endpoint, self._runtime_of)
         self._entry = self._entry_feed(root)
 
@@ -171,11 +172,13 @@ class Agent:
                 watch.serve(endpoint, runtime, settings.docker_host, me)
         return watch
 
-    def _transfers(self, settings: AgentSettings, me: AgentIdentity) -> Transfers:
+    def _transfers(self, settings: AgentSettings, me: AgentIdentity, data_dir: Path) -> Transfers:
         engine = settings.docker_host if RuntimeKind.DOCKER in self._runtimes else None
+        data = VolumeData(engine, me.cluster_id, me.node_id, me.name)
+        BackupServer(self._endpoint, data, self._space, data_dir, self._runtime_of, self.reach)
         return Transfers(
             self._endpoint,
-            VolumeData(engine, me.cluster_id, me.node_id, me.name),
+            data,
             self._session.propose,
             self._session.reach,
             lambda what, size: self._space.require(what, engine_bytes=size),

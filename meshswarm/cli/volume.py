@@ -9,6 +9,7 @@ from meshswarm.cli.complete import complete_node
 from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.listing import Filters, Watch, show_list
 from meshswarm.cli.options import Output, Stale, options_of
+from meshswarm.cli.volume_backup import commands as backups
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -122,3 +123,6 @@ def _node_id(view: "View", text: str) -> "NodeId":
 
 app.command("move")(volume_move.move)
 app.command("moves")(volume_move.moves)
+app.command("backup")(backups.backup)
+app.command("restore")(backups.restore)
+app.add_typer(backups.kept_app, name="backups")

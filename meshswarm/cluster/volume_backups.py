@@ -12,7 +12,7 @@ from contextlib import suppress
 from attrs import evolve
 
 from meshswarm import codec
-from meshswarm.cluster.change_feed import ChangeFeed
+from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.node_links import NodeLink
@@ -39,13 +39,10 @@ class BackupRunner:
     """A part of each manager."""
 
     def __init__(
-        self,
-        feed: ChangeFeed,
-        is_leader: Callable[[], bool],
-        propose: Callable[[SetRun], Awaitable[object]],
-        reach: Callable[[NodeId], Awaitable[NodeLink]],
+        self, manager: ManagerNode, reach: Callable[[NodeId], Awaitable[NodeLink]]
     ) -> None:
-        self._feed, self._is_leader, self._propose, self._reach = feed, is_leader, propose, reach
+        self._driver, self._feed = manager.driver, manager.driver.hub
+        self._propose, self._reach = manager.proposals.propose, reach
         self._turns = asyncio.Semaphore(MAX_AT_ONCE)
 
     async def run(self) -> None:
@@ -55,7 +52,7 @@ class BackupRunner:
             async with asyncio.TaskGroup() as group:
                 while True:
                     due = _under_way(watch.take()[0])
-                    ours = due if self._is_leader() else {}
+                    ours = due if self._driver.core.leader == self._driver.core.id else {}
                     for key in working.keys() - ours.keys():
                         working.pop(key).cancel()
                     for key in ours.keys() - working.keys():

@@ -22,8 +22,9 @@ def _locked_by(
 ) -> list[NodeId]:
     return [
         node_id
-        for node_id in (row.source, row.target)
-        if row.locks(node_id)
+        for node_id in (row.source, row.target, row.replaces)
+        if node_id is not None
+        and row.locks(node_id)
         and mounted_on(view, node_id, spec, service, str(slot or node_id)) & set(row.names)
     ]
 

@@ -24,6 +24,7 @@ BACKUP_LEASE_MS = 90_000
 def drive_transfers(whatif: PassState) -> None:
     """Take the next step of each unfinished transfer, if it is the leader's."""
     for row in unfinished(whatif.view):
+        _stop_on_replaced(whatif, row)
         if not row.phase.is_open:
             if row.worker not in whatif.view.nodes:
                 whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
@@ -35,12 +36,23 @@ def drive_transfers(whatif: PassState) -> None:
 
 def _stop(whatif: PassState, row: VolumeTransfer) -> None:
     tasks = _to_stop(whatif.view, row)
+    _ask_to_stop(whatif, tasks)
+    if not tasks:
+        whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
+
+
+def _stop_on_replaced(whatif: PassState, row: VolumeTransfer) -> None:
+    """Stop the users of the old data on a lost node that returns during a restore."""
+    is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
+    if is_decided and row.replaces is not None and not is_lost(whatif.view, row.replaces):
+        _ask_to_stop(whatif, tasks_using(whatif.view, row.replaces, row.names))
+
+
+def _ask_to_stop(whatif: PassState, tasks: list[Task]) -> None:
     for task in tasks:
         if task.is_live:
             reason = Reason.VOLUME_TRANSFER
             whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
-    if not tasks:
-        whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
 
 
 def _to_stop(view: View, row: VolumeTransfer) -> list[Task]:

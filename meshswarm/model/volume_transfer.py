@@ -59,6 +59,8 @@ class VolumeTransfer:
     names: tuple[str, ...]
     source: NodeId
     target: NodeId
+    replaces: NodeId | None = None
+    """In a restore, the lost node whose slots get the restored volumes."""
     phase: TransferPhase = TransferPhase.CHECKING
     attempt: int = 0
     """How often an agent has begun the work of this phase. Only the last attempt may report."""
@@ -91,7 +93,7 @@ class VolumeTransfer:
     def locks(self, node_id: NodeId) -> bool:
         """Return whether no task may start with these volumes on the node."""
         if self.phase.is_open:
-            return node_id in (self.source, self.target)
+            return node_id in (self.source, self.target, self.replaces)
         return self.kind is TransferKind.MOVE and node_id == self.worker
 
 

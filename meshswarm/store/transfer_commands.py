@@ -15,6 +15,8 @@ class BeginTransfer:
     names: tuple[str, ...]
     source: NodeId
     target: NodeId
+    replaces: NodeId | None = None
+    """In a restore, the lost node whose slots get the restored volumes."""
 
 
 @frozen(kw_only=True)

@@ -20,7 +20,7 @@ from meshswarm.store.commands import PutStack
 from meshswarm.store.job_commands import RunJob
 from meshswarm.store.view import View
 from tests.support import builders
-from tests.support.jobs import START_MS, JobCluster
+from tests.support.jobs import JobCluster
 
 JOB = "s_data-backup"
 WORKER = Peer(name="w", role=PeerRole.WORKER, public_key=b"0" * 40)
@@ -64,7 +64,7 @@ def test_a_wrong_backup_is_refused(parts: list[str], said: str) -> None:
 
 def test_a_fire_starts_one_run_without_tasks_whose_timeout_is_an_event() -> None:
     cluster = JobCluster(*stack("schedule: '* * * * *', timeout: 5s").jobs)
-    fire_ms = (START_MS // 60_000 + 1) * 60_000
+    fire_ms = 60_000
     cluster.at(fire_ms)
     cluster.at(fire_ms + 4_000)
     before = cluster.view

@@ -246,3 +246,16 @@ def test_a_worker_reads_only_the_volume_that_is_moved_to_it() -> None:
     world.step()
     with pytest.raises(Denied):
         METHODS[SEND].check(world.view, call)
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_restore_takes_the_slots_of_a_lost_node_once_the_data_is_whole(returns: bool) -> None:
+    world = World()
+    world.lose(N1)
+    world.copying(evolve(MOVE, kind=TransferKind.RESTORE, source=N2.id, replaces=N1.id))
+    if returns:
+        world.silent.clear()
+        world.do(SetNodeState(node_id=N1.id, state=NodeState.READY, message=""))
+    assert "n2" not in world.places()
+    world.step()
+    assert ["n2"] == world.places()

@@ -112,7 +112,7 @@ def test_failed_backups_are_events_and_rotate_nothing_out(hosts: Fleet, dev: Dev
 
     inside(hosts, "echo two > /data/live")
     folder = Path(dev.rows("volume", "backups", "ls")[0]["path"]).parent
-    (folder / ".t_data.part").symlink_to("/dev/full")
+    (folder / ".t_data.part").symlink_to(hosts.rig.disk("b", 1 << 20) / "too-small")
     assert dev.try_("job", "run", JOB).returncode == 1
     assert [path.stem for path in folder.iterdir()] == good
     events = dev.run("events", "--filter", "kind=backup", "--filter", "event=failed")

@@ -46,6 +46,7 @@ from tools.references import (
     network_keys,
     registry_keys,
     transfer_keys,
+    volume_backup_keys,
 )
 from tools.references.source import fields_of, keys_of
 
@@ -350,7 +351,7 @@ SECTIONS = (
         keys_of(event_history.Event.row),
         {
             "at": "When it happened",
-            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `volume`, "
+            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `volume`, `backup`, "
             "`stack`, `config`, `secret` or `user`",
             "name": "What it happened to; for `user`, who asked",
             "event": "What happened",
@@ -467,6 +468,7 @@ SECTIONS = (
         },
     ),
     *(Section(*one) for one in entry_keys.SECTIONS),
+    *(Section(*one) for one in volume_backup_keys.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `deploy --detach` and `service rm`",

@@ -8,11 +8,13 @@ from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.volumes.data import MAX_STREAMS
+from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
 from meshswarm.model import addresses, node, registry
+from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,
@@ -62,6 +64,8 @@ LIMITS = {
             "Unfinished moves and restores of volumes", _number(transfers.MAX_TRANSFERS), REFUSED
         ),
         Limit("Volumes that move together", _number(transfers.MAX_VOLUMES), REFUSED),
+        Limit("Kept backups of one volume", _number(MAX_KEPT_BACKUPS), FAULT),
+        Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),
         Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),
         Limit("Replicas of a service", _number(users.MAX_REPLICAS), REFUSED),
         Limit(

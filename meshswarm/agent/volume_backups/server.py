@@ -89,6 +89,7 @@ class BackupServer:
                 yield whole_of(chunk)
 
     async def _made(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
+        deletion = self._data.next_deletion(source.volume)
         async with self._making.setdefault(source.volume, asyncio.Lock()):
             if source.before:
                 await self._run_before(source)
@@ -98,6 +99,8 @@ class BackupServer:
                 async for piece in pieces:
                     if packed := await asyncio.to_thread(packer.pack, piece):
                         yield packed
+            if deletion.is_set():
+                raise Unavailable(f"{source.volume} was moved or restored while it was read")
             yield packer.tail()
 
     async def _run_before(self, source: BackupSource) -> None:

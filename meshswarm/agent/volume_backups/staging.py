@@ -5,11 +5,12 @@ The upload lives as long as its stream. Calls bring the numbered pieces, and an 
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 from meshswarm import codec
 from meshswarm.agent.disks.space import DiskSpace
 from meshswarm.agent.volumes.data import MAX_STREAMS, VolumeData
-from meshswarm.errors import Conflict, Invalid, Unavailable
+from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.volume_backup import PIECES_IN_FLIGHT, SILENCE_S, Upload
 from meshswarm.model.volume_transfer import staged_name
@@ -69,12 +70,14 @@ class Staging:
         inbox = self._inboxes[staged] = _Inbox()
         unpacker = Unpacker("the backup")
         try:
-            await self._data.create(staged, {})
+            await self._data.create_own(staged)
             yield Chunk()
             await self._data.write(staged, self._archive(inbox, unpacker))
             note = unpacker.finish()
             await self._check_target(upload)
         except BaseException:
+            with suppress(NotFound):  # an engine on a full disk removes only empty volumes
+                await self._data.empty(staged)
             await self._data.remove(staged)
             raise
         finally:

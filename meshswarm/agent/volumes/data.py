@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
@@ -48,6 +49,8 @@ class VolumeData:
         self._connected: VolumeEngine | None = None
         self._root: Path | None = None
         self._streams = 0
+        self._deletions: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
+        """Tells the readers of a volume that a move or restore deletes its files."""
 
     async def labels(self, name: str) -> dict[str, str] | None:
         """Return the volume's labels; None if there is no such volume."""
@@ -63,6 +66,7 @@ class VolumeData:
         engine = await self._engine()
         for container in await self.check_unused(name):
             await self._call(engine.remove, container)
+        self._warn_readers(name)
         await self._call(engine.drop_volume, name)
         if await self.labels(name) is not None:
             raise Unavailable(f"{name} on {self.node_name} is still in use")
@@ -71,7 +75,20 @@ class VolumeData:
         """Delete the files of an unused volume, if this process can reach its folder."""
         await self.check_unused(name)
         if (folder := await self._folder(name)) is not None:
+            self._warn_readers(name)
             await self._call(folders.empty, folder)
+
+    def next_deletion(self, name: str) -> asyncio.Event:
+        """Return an event that is set before a move or restore deletes the volume's files."""
+        return self._deletions.setdefault(name, asyncio.Event())
+
+    def _warn_readers(self, name: str) -> None:
+        if (deletion := self._deletions.pop(name, None)) is not None:
+            deletion.set()
+
+    async def create_own(self, name: str) -> None:
+        """Create a volume with this node's labels, which allow pruning it."""
+        await self.create(name, (await self._engine()).own_labels)
 
     async def check_unused(self, name: str, *, may_run: bool = False) -> list[str]:
         """Return the containers of this node's tasks that mount the volume.
@@ -150,8 +167,11 @@ class VolumeData:
 
     async def replace(self, name: str, staged: str) -> None:
         """Give an unused volume the content of `staged`. An interrupted call can be repeated."""
-        source, labels = await self._folder(staged), await self.labels(name) or {}
+        source, labels = await self._folder(staged), await self.labels(name)
+        if labels is None:
+            labels = await self.labels(staged) or {}
         await self.check_unused(name)
+        self._warn_readers(name)
         if source is None:  # the engine cannot delete single files
             await self.remove(name)
         await self.create(name, labels)

@@ -125,7 +125,8 @@ async def _stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, N
         await anext(answers)
         async with asyncio.TaskGroup() as group:
             group.create_task(_send(link, upload, pieces), name="upload")
-            return codec.structure((await anext(answers)).body, Note)
+            note: Note = codec.structure((await anext(answers)).body, Note)
+    return note
 
 
 async def _send(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> None:

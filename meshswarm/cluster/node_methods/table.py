@@ -1,9 +1,10 @@
 """List the methods of agents that managers pass on."""
 
-from meshswarm.cluster.node_methods import disks, registries, transfers
+from meshswarm.cluster.node_methods import disks, registries, transfers, volume_backups
 from meshswarm.cluster.node_methods.method import NodeMethod
 
 METHODS: dict[str, NodeMethod] = {}
 METHODS |= disks.METHODS
 METHODS |= registries.METHODS
 METHODS |= transfers.METHODS
+METHODS |= volume_backups.METHODS

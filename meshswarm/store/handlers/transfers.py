@@ -10,6 +10,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.node import NodeState
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.transaction import Transaction
@@ -68,6 +69,7 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         names=command.names,
         source=command.source,
         target=command.target,
+        replaces=command.replaces,
         started_at_ms=view.clock_ms,
     )
     is_backup = row.kind is TransferKind.BACKUP
@@ -170,7 +172,22 @@ def report(transaction: Transaction, command: ReportTransfer) -> Effects:
         return _put(transaction, evolve(row, advanced_at_ms=view.clock_ms, obstacle=""))
     if row.phase is TransferPhase.COPYING and row.kind is TransferKind.MOVE:
         _switch(transaction, row)
+    elif row.phase is TransferPhase.COPYING:
+        _bind_restored(transaction, row)
     return _enter(transaction, row, _NEXT[row.phase])
+
+
+def _bind_restored(transaction: Transaction, row: VolumeTransfer) -> None:
+    """Lead the slots of the lost node, or else the volumes' next user, to the restored data."""
+    if row.replaces is not None:
+        _switch(transaction, evolve(row, source=row.replaces))
+    for name in row.names:
+        if not bound_by(transaction.view, row.target, {name}):
+            now_ms = transaction.view.clock_ms
+            held = HeldVolumes(
+                service=name, slot="restored", node_id=row.target, names=(name,), since_ms=now_ms
+            )
+            transaction.put_row(Table.HELD_VOLUMES, held.key, held)
 
 
 def _switch(transaction: Transaction, move: VolumeTransfer) -> None:

@@ -33,7 +33,7 @@ class VolumeEngine(Engine):
     def __init__(self, host: str, pool_size: int, cluster_id: ClusterId, node_id: NodeId) -> None:
         super().__init__(host, pool_size)
         self._owner = node_id
-        self._ours = own_labels(cluster_id, node_id)
+        self.own_labels = own_labels(cluster_id, node_id)
 
     def tasks_mounting(self, name: str, may_run: bool) -> list[str]:
         """Return the containers of this node's tasks with the volume; raise if it is in use."""
@@ -43,7 +43,7 @@ class VolumeEngine(Engine):
             called = (container.get("Names") or [container["Id"]])[0].removeprefix("/")
             if HELPER_LABEL in labels:
                 continue
-            if not self._ours.items() <= labels.items():
+            if not self.own_labels.items() <= labels.items():
                 raise Conflict(
                     f"{name} is in use by the container {called}, which is not a task of this "
                     f"node: stop it and run `docker rm {called}` there"
