@@ -58,7 +58,7 @@ class VolumeEngine(Engine):
 
         Labels that name another node as the volume's creator are changed to name this one.
         """
-        own = {key: value for key, value in self._ours.items() if key in labels}
+        own = {key: value for key, value in self.own_labels.items() if key in labels}
         with self._changes(Reason.MOUNT_FAILED) as client:
             client.create_volume(name, labels={**labels, **own})
 
