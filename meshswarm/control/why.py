@@ -177,6 +177,8 @@ def _summary(
 def _none_wanted(service: Service) -> str:
     if service.spec.mode.is_global:
         return "it is global, and each node is drained or does not meet its constraints"
+    if service.spec.backup is not None:
+        return f"the nodes themselves back up {service.spec.backup.volume}"
     return "it is scaled to 0"
 
 

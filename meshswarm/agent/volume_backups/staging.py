@@ -68,7 +68,7 @@ class Staging:
         if len(self._inboxes) >= MAX_STREAMS:
             raise Unavailable(f"{self._data.node_name} takes {MAX_STREAMS} uploads at a time")
         inbox = self._inboxes[staged] = _Inbox()
-        unpacker = Unpacker("the backup")
+        unpacker = Unpacker("the input")
         try:
             await self._data.create_own(staged)
             yield Chunk()
