@@ -24,5 +24,5 @@ def transfer_events(before: View | None, view: View) -> Iterator[dict[str, Any]]
             yield {**common, "at_ms": row.started_at_ms, "event": "begun", "message": title}
         if known is None or known.phase is not row.phase:
             phase, state = row.phase.value, state_of(view, row)
-            message = title if state == phase else f"{title}: {state}"
+            message = title if state == phase else f"{title}: {state.removeprefix('done; ')}"
             yield {**common, "at_ms": row.advanced_at_ms, "event": phase, "message": message}

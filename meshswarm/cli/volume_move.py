@@ -148,20 +148,22 @@ async def follow(client: "Client", transfer_id: str) -> None:
     from meshswarm.store.transfer_rows import title_of
     from meshswarm.store.view import Table
 
-    said = ""
+    said = warned = ""
     async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
         async for view in views:
             if (row := view.volume_transfers.get(transfer_id)) is None:
                 continue  # this manager has not applied the beginning yet
             state = state_of(view, row)
+            if row.message != warned and not row.phase.is_failure:
+                say(f"warning: {(warned := row.message)}")
             if row.phase.is_open:
                 if state != said:
                     say(f"{row.names[0]}: {(said := state)}")
             elif row.worker is None or row.obstacle or is_lost(view, row.worker):
                 if row.phase.is_failure:
                     raise MeshswarmError(f"{title_of(view, row)} was given up: {state}")
-                for warning in filter(None, (row.message, row.worker and state)):
-                    say(f"warning: {warning}")
+                if row.worker is not None:
+                    say(f"warning: {state}")
                 return
 
 

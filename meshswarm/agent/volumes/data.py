@@ -115,7 +115,7 @@ class VolumeData:
     async def room(self) -> int | None:
         """Return the free bytes for volumes; None if only the engine can reach their folder."""
         await self._engine()
-        return self._root and (await self._call(shutil.disk_usage, self._root)).free
+        return (await self._call(shutil.disk_usage, self._root)).free if self._root else None
 
     @asynccontextmanager
     async def reading(
