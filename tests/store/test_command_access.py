@@ -13,11 +13,13 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store import commands, job_commands, volume_commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.transfer_commands import BeginTransfer, CancelTransfer
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then
@@ -33,11 +35,17 @@ def stack(name: str) -> StackSpec:
     return StackSpec(name=name, services=(service,), jobs=(job,))
 
 
+def restore(name: str) -> BeginTransfer:
+    node, kind = NodeId("idn1"), TransferKind.RESTORE
+    return BeginTransfer(id=name, kind=kind, names=(f"{name}_data",), source=node, target=node)
+
+
 def world() -> View:
     """The stacks `shop`, `shop_eu` and `bank`, with a service, a job and a config each."""
     view = cluster_of("n1")
     for name in ("shop", "shop_eu", "bank"):
         view = then(view, PutStack(spec=stack(name)), PutConfig(name=f"{name}_motd", data=b"hello"))
+        view = then(view, restore(name))
     return view
 
 
@@ -79,6 +87,8 @@ def about(name: str) -> list[Simple]:
         commands.PutSecret(name=f"{name}_key", **secret),
         commands.RemoveSecret(name=f"{name}_key"),
         commands.UseNewest(kind=FileKind.CONFIG, name=f"{name}_motd"),
+        restore(name),
+        CancelTransfer(id=name),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_data",)),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_web.1",)),
     ]
