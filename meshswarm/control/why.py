@@ -150,7 +150,7 @@ def _summary(
     """Return the state of the service in sentences: its healthy tasks, its rollout, and what holds
     it up."""
     name, well = service.spec.name, len(slots) - len(broken)
-    if not slots:
+    if not slots and service.spec.backup is None:
         return [f"{name} needs no task: {_none_wanted(service)}"]
     if service.spec.mode.is_job:
         lines = list(tell_run(view, service, slots, now_ms))
@@ -177,8 +177,6 @@ def _summary(
 def _none_wanted(service: Service) -> str:
     if service.spec.mode.is_global:
         return "it is global, and each node is drained or does not meet its constraints"
-    if service.spec.backup is not None:
-        return f"the nodes themselves back up {service.spec.backup.volume}"
     return "it is scaled to 0"
 
 

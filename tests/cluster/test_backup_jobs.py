@@ -8,6 +8,7 @@ from meshswarm.cli.event_history import changes
 from meshswarm.cluster.node_methods.method import NodeCall
 from meshswarm.cluster.node_methods.table import METHODS
 from meshswarm.compose.load import load
+from meshswarm.control.why import why
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model import volume_backup as backups
@@ -72,6 +73,8 @@ def test_a_fire_starts_one_run_without_tasks_whose_timeout_is_an_event() -> None
     cluster.at(fire_ms + 6_000)
     events = [(e.kind, e.name, e.event, e.reason) for e in changes(before, cluster.view)]
     assert events == [("backup", "s_data", "failed", "deadline")]
+    report = why(cluster.view, cluster.view.find_service(f"{JOB}-1"), cluster.now_ms)
+    assert "not complete after 5 s" in " ".join(report.summary)
 
 
 def check(view: View, peer: Peer, method: str, body: object) -> None:
