@@ -114,7 +114,7 @@ def test_obstacles_are_found_before_the_service_stops(scene: Scene) -> None:
     here.docker("rm", "mine")
     there.docker("volume", "create", "t_data")
     assert "has a volume t_data already" in scene.move("--to", target).stderr
-    scene.cli.run("volume", "rm", "t_data", "--node", target, "--force")
+    there.docker("volume", "rm", "t_data")
     assert before == scene.hosts.running("t_db")
 
 

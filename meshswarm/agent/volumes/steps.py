@@ -110,8 +110,7 @@ class Step:
         node = self._data.node_name
         return Conflict(
             f"{node} has a volume {name} already",
-            hint=f"if nobody needs its data, run `meshswarm volume rm {name} --node {node} "
-            "--force`",
+            hint=f"if nobody needs its data, run `docker volume rm {name}` on {node}",
         )
 
 
