@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from attrs import asdict
 
 from meshswarm.cli.main import main
 from meshswarm.cluster.backup.file import BackupReader
@@ -17,7 +18,9 @@ from meshswarm.cluster.state_hash import Fingerprint, state_fingerprint
 from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index
 from meshswarm.mesh.keys import raw
+from meshswarm.model.registry import RegistryLogin, sealed_name
 from meshswarm.store.commands import PutConfig, PutSecret
+from meshswarm.store.registry_commands import PutRegistryLogin
 from meshswarm.store.view import View
 from tests.support.managers import OPS_PEER, Manager, Managers, idle_service, managers, until
 
@@ -103,6 +106,10 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         await leader.propose(
             PutSecret(name="db", sealed=sealed.sealed, digest=sealed.digest, key_id=sealed.key_id)
         )
+        name = sealed_name("registry.test")
+        fields = asdict(await seat.vault.seal(name, b"sesame"))
+        login = RegistryLogin(host="registry.test", username="ada", **fields)
+        await leader.propose(PutRegistryLogin(login=login))
         views = remembered(cluster)
         await leader.propose(idle_service("web"))
         assert 0 == await cluster.command("cluster", "backup", str(file), key_file)
@@ -128,4 +135,6 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         view = await first.read()
         assert view.service_named("web") is not None
         assert b"correct horse" == first.seat.vault.opened(view.secrets["db"])
+        login = view.registry_logins[login.host]
+        assert b"sesame" == first.seat.vault.unsealed(name, login.sealed, login.key_id)
         assert {first.keys.id} == view.secrets_keys[sealed.key_id].sealed_for.keys()
