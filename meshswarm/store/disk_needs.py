@@ -145,6 +145,9 @@ class Needs:
         for user, spec in self._specs():
             for source in sources_of(spec):
                 found[source].add(user)
+        for job in self._view.jobs.values():
+            if (backup := job.spec.service.backup) is not None:
+                found[backup.volume].add(job.spec.name)
         return found
 
     def _specs(self) -> Iterator[tuple[str, TaskSpec]]:

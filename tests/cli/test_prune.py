@@ -21,6 +21,7 @@ from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import PutService, PutStack
@@ -118,6 +119,16 @@ def test_needed_items_are_neither_chosen_nor_let_through(item: Item, user: str) 
 )
 def test_only_own_volumes_and_replaceable_images_go(item: Item, expected: list[str]) -> None:
     assert expected == effects(item)
+
+
+def test_a_scheduled_backup_needs_its_volume() -> None:
+    view = cluster()
+    job = view.find_job("s_nightly")
+    saving = evolve(job.spec.service, backup=BackupSpec(volume="saved"))
+    view = evolve(
+        view, jobs=view.jobs.set(job.id, evolve(job, spec=evolve(job.spec, service=saving)))
+    )
+    assert Needs(view).of_volume("saved") == ["s_nightly"]
 
 
 def test_force_overrides_a_rollback_but_no_move() -> None:
