@@ -104,6 +104,7 @@ async def connected(
         client_id = ClientId(digest_id("client", keys.public, incarnation, os.urandom(8)))
         patience = Patience(patience_s, on_wait)
         client = Client(links, client_id, endpoint.start, patience=patience)
+        client.member_id = endpoint.id
         try:
             yield client
         finally:
@@ -141,6 +142,8 @@ class Client(ManagerCalls):
     ) -> None:
         super().__init__(links, patience)
         self._id = client_id
+        self.member_id = NodeId("")
+        """The id of this client's key among the cluster's members."""
         self._sequence = 0
         self._tables = KnownTables()
         self._opened_at: Index | None = None

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
 from attrs import evolve
 
@@ -48,6 +48,9 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.assignments import AssignmentChange
+
+if TYPE_CHECKING:
+    from meshswarm.agent.images.service import ImageService
 
 log = logging.getLogger(__name__)
 
@@ -140,6 +143,7 @@ class Agent:
             traffic=self._traffic,
         )
         self._serve_registries()
+        self._images = self._image_service(settings, identity, data_dir)
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
         self._volumes = self._transfers(settings, identity, data_dir)
@@ -150,6 +154,23 @@ class Agent:
         # Only the real Docker runtime has this part, and importing its class would load the SDK.
         if registries := getattr(self._runtimes.get(RuntimeKind.DOCKER), "registries", None):
             registries.serve(self._endpoint, lambda: self._session.link)
+
+    def _image_service(
+        self, settings: AgentSettings, me: AgentIdentity, data_dir: Path
+    ) -> "ImageService | None":
+        pinned = getattr(self._runtimes.get(RuntimeKind.DOCKER), "pinned", None)
+        if pinned is None:
+            return None
+        from meshswarm.agent.images.cluster_calls import ClusterCalls
+        from meshswarm.agent.images.service import ImageService
+        from meshswarm.agent.runtimes.docker.image_engine import ImageEngine
+
+        engine, cluster = ImageEngine(settings.docker_host), ClusterCalls(self._session, me.node_id)
+        folder, limit_bytes = data_dir / "images", settings.image_cache_bytes
+        service = ImageService(engine, cluster, self._space, me, folder, limit_bytes)
+        service.serve(self._endpoint)
+        pinned.supply = service.supply
+        return service
 
     def _entry_feed(self, root: FilesRoot) -> EntryFeed:
         feed = EntryFeed(
@@ -217,6 +238,8 @@ class Agent:
             "agent lock": self._follow_lock,
             "agent volumes": self._volumes.run,
         }
+        if self._images is not None:
+            parts["agent images"] = self._images.run
         if self._disks is not None:
             parts["agent disks"] = self._disks.run
         if self._traffic is not None:

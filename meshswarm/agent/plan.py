@@ -115,10 +115,13 @@ def heard(record: TaskRecord, silence: Silence | None) -> TaskRecord:
 
 
 def pulled(record: TaskRecord, image: str) -> TaskRecord:
-    """Return the record while its image is being pulled. `image` is empty once that is over."""
+    """Return the record while its image is being pulled. `image` is empty once that is over.
+
+    In place of a name, `image` may be a sentence about a transfer from another node.
+    """
     status = record.status
     if image and status.state is TaskState.PREPARING:
-        message = f"the image {image} is being pulled"
+        message = image if " " in image else f"the image {image} is being pulled"
         return evolve(record, status=evolve(status, reason=Reason.PULLING_IMAGE, message=message))
     if not image and status.reason is Reason.PULLING_IMAGE:
         return evolve(record, status=evolve(status, reason=Reason.NONE, message=""))

@@ -28,6 +28,8 @@ class AgentSettings:
     faster."""
     log_bytes_max: int = field(default=10 * 1024 * 1024, validator=ge(64 * 1024))
     """How many bytes are kept of each output stream of a task; older output is dropped."""
+    image_cache_bytes: int = field(default=10 << 30, validator=ge(0))
+    """How many bytes of layers are kept for other nodes. Those of deployed images always stay."""
     low_disk_bytes: int = field(default=2 << 30, validator=ge(0))
     low_disk_percent: int = field(default=10, validator=[ge(0), le(75)])
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""

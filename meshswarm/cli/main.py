@@ -57,6 +57,7 @@ COMMANDS = {
     "config": "meshswarm.cli.config:app",
     "secret": "meshswarm.cli.secret:app",
     "registry": "meshswarm.cli.registry.commands:app",
+    "image": "meshswarm.cli.image.commands:app",
     "network": "meshswarm.cli.network:app",
     "volume": "meshswarm.cli.volume:app",
     "entry": "meshswarm.cli.entry.commands:app",

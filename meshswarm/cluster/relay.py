@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 
 from meshswarm.cluster.agent_sessions import AgentSessions
 from meshswarm.cluster.driver import Driver
+from meshswarm.cluster.image_directory import serve_image_directory
 from meshswarm.cluster.last_heard import LastHeard
 from meshswarm.cluster.node_relay import NodeRelay
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
@@ -55,6 +56,7 @@ class Relay:
         self._nodes = NodeRelay(
             endpoint, lambda: driver.hub.view, sessions.link_to, self._server_of
         )
+        serve_image_directory(endpoint, lambda: driver.hub.view)
         endpoint.on_stream("logs", self._logs, roles=USERS)
         endpoint.on_stream("pipe", self._pipe, roles=USERS)
         endpoint.on_call("pipe.input", self._input, roles=USERS)

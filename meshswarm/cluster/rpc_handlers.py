@@ -23,6 +23,7 @@ from meshswarm.mesh.peers import EVERYONE, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model.access import Access
 from meshswarm.model.file import FileKind
+from meshswarm.model.image_messages import DAMAGED
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Command, RegisterNode, ReportTasks, decode_command, group_of
 from meshswarm.store.feed import delta_of, shares_of
@@ -30,7 +31,7 @@ from meshswarm.store.handlers.files import listing
 from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
 from meshswarm.store.member_commands import RemoveMember
-from meshswarm.store.node_commands import AnnounceRestart
+from meshswarm.store.node_commands import AnnounceRestart, RecordNodeEvent
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
@@ -380,6 +381,11 @@ def _check_agent(peer: Peer, command: Command) -> None:
     """Raise `Denied` if an agent proposes a command that is not about its own node."""
     if isinstance(command, RemoveMember) and command.member_id == peer.id:
         return  # the node leaves the cluster
+    if isinstance(command, RecordNodeEvent) and (command.node_id, command.event) == (
+        peer.id,
+        DAMAGED,
+    ):
+        return
     if not isinstance(
         command, RegisterNode | ReportTasks | AnnounceRestart | ClaimTransfer | ReportTransfer
     ):

@@ -7,6 +7,7 @@ import re
 from attrs import frozen
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.node import ARCHITECTURES
 
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
@@ -115,3 +116,9 @@ def repository_of(name: str) -> str:
 def short(digest: str) -> str:
     """Return `sha256:` and the first twelve digits of a digest."""
     return digest[:19]
+
+
+def platform_of(text: str) -> str:
+    """Return `OS[/ARCHITECTURE[/VARIANT]]` without the variant, in Docker's names."""
+    system, architecture, *_ = (*text.lower().split("/"), "")
+    return f"{system}/{ARCHITECTURES.get(architecture, architecture)}"

@@ -51,6 +51,7 @@ class FakeClient:
 
     def __init__(self, view: View) -> None:
         self.view = view
+        self.member_id = ""
         self.proposed: list[Command] = []
         self.answers: list[Answer] = []
         self.log_lines: list[LogLine] = []

@@ -25,6 +25,7 @@ from meshswarm.cli import (
 )
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.doctor.finding import Level
+from meshswarm.cli.image.rows import image_row
 from meshswarm.cli.overlay_status import Transport
 from meshswarm.cli.registry.rows import login_row
 from meshswarm.cli.stack_changes import Change
@@ -42,6 +43,7 @@ from meshswarm.sim.outage_log import TimelineEvent
 from tools.references import (
     disk_keys,
     entry_keys,
+    image_keys,
     manager_keys,
     network_keys,
     registry_keys,
@@ -341,6 +343,7 @@ SECTIONS = (
     *(Section(*one) for one in disk_keys.SECTIONS),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
+    Section("Images", "`image ls`", keys_of(image_row), image_keys.IMAGE),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(
         "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT

@@ -3,6 +3,7 @@
 from attrs import frozen
 
 from meshswarm.agent import pipe_server
+from meshswarm.agent.images.transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
 from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
@@ -21,6 +22,7 @@ from meshswarm.store.handlers import (
     configs,
     entry,
     files,
+    images,
     jobs,
     members,
     placements,
@@ -82,6 +84,15 @@ LIMITS = {
         Limit("Size of a secret", f"{_number(files.MAX_SECRET_BYTES)} bytes", REFUSED),
         Limit("Configs and secrets of a service", _number(files.MAX_FILES), REFUSED),
         Limit("Deadline of a drain", f"{users.MAX_DRAIN_S // 86_400} days", REFUSED),
+    ),
+    "Pushed images": (
+        Limit("Images", _number(images.MAX_IMAGES), REFUSED),
+        Limit(
+            "Unused images of a repository", _number(images.KEPT_UNUSED), "The oldest is removed"
+        ),
+        Limit("Layers of an image", _number(images.MAX_LAYERS), REFUSED),
+        Limit("Names of an image", _number(images.MAX_NAMES), "The oldest is removed"),
+        Limit("Images that a node receives at once", _number(MAX_IMAGE_TRANSFERS), REFUSED),
     ),
     "Networks across hosts": (
         Limit(

@@ -35,6 +35,7 @@ from meshswarm.agent.runtimes.docker.errors import about_source
 from meshswarm.agent.runtimes.docker.images import Images
 from meshswarm.agent.runtimes.docker.networks import Networks
 from meshswarm.agent.runtimes.docker.output import Output
+from meshswarm.agent.runtimes.docker.pinned_images import PinnedImages, with_image
 from meshswarm.agent.runtimes.docker.pre_start import PreStart
 from meshswarm.agent.runtimes.docker.pre_start_spec import Step, spec_of, steps_of
 from meshswarm.agent.runtimes.docker.start_interval import EarlyChecks
@@ -124,6 +125,7 @@ class DockerRuntime:
         self._networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
         self._images = Images(self._engine, self._change, self._pulls, self.board)
+        self.pinned = PinnedImages(self._engine, self._change, self._images, self.board)
         self.registries = self._images.registries
         self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name)
         self._seeds = Seeds(self._engine, self._changes)
@@ -207,9 +209,12 @@ class DockerRuntime:
         """Create the task's `number`-th `pre_start` container."""
         spec = spec_of(wanted.spec, step)
         assignment = filled(evolve(wanted, spec=spec), self._node_id, self._node_name)
-        await self._images.refresh(assignment)
-        if not await self._change(self._engine.has_image, str(spec.image), spec.platform):
-            await self._images.get(assignment)
+        if spec.image_digest:
+            assignment = with_image(assignment, (await self.pinned.get(assignment))[1])
+        else:
+            await self._images.refresh(assignment)
+            if not await self._change(self._engine.has_image, str(spec.image), spec.platform):
+                await self._images.get(assignment)
         labels = dict(spec.labels) | self._pre_start.labels_of(held.task_id, number)
         config = await self._config_of(assignment, labels)
         config["HostConfig"]["VolumesFrom"] = [held.runtime_id]
@@ -224,6 +229,12 @@ class DockerRuntime:
 
     async def _with_image(self, assignment: Assignment) -> Held:
         """Create the task's container, pull its image if needed, and return its state."""
+        if assignment.spec.image_digest:
+            name, image_id = await self.pinned.get(assignment)
+            held = await self._create_with_volumes(with_image(assignment, name), image_id)
+            if held.state is HeldState.CREATED:
+                await self.pinned.check(held.runtime_id, name, image_id)
+            return held
         is_new = self.board.look(assignment.task.id) is None
         warning = await self._images.refresh(assignment) if is_new else ""
         try:
@@ -235,9 +246,9 @@ class DockerRuntime:
             held = await self._create_with_volumes(assignment)
         return descriptions.warned(held, [warning])
 
-    async def _create_with_volumes(self, assignment: Assignment) -> Held:
+    async def _create_with_volumes(self, assignment: Assignment, image_id: str = "") -> Held:
         """Create the task's container with all its volumes, and return its state."""
-        declared = await self._images.volumes(str(assignment.spec.image))
+        declared = await self._images.volumes(image_id or str(assignment.spec.image))
         async with self._volumes.promised(assignment, declared) as (named, warnings):
             await self._seeds.sow(named, self._files.files(self.kind, assignment.task.id))
             return descriptions.warned(await self._create_container(named), warnings)

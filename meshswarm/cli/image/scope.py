@@ -1,0 +1,26 @@
+"""Decide for which stacks the name of a pushed image holds."""
+
+from meshswarm.client import Client
+from meshswarm.errors import Denied
+from meshswarm.model.access import AccessRole, Need, check_role
+from meshswarm.store.view import View
+
+
+def scope_of(client: Client, view: View, stack: str) -> str:
+    """Return the stack to which this client's names are limited; empty if they hold for all.
+
+    Managers enforce the same. This check only refuses before an image is read and sent.
+    """
+    member = view.members.get(client.member_id)
+    if member is None:
+        return ""
+    check_role(member.name, member.access, Need(AccessRole.DEPLOY, "changing images"))
+    stacks = member.access.stacks
+    if not stacks:
+        return ""
+    if stack in stacks or (not stack and len(stacks) == 1):
+        return stack or stacks[0]
+    raise Denied(
+        f"{member.name} may only change the images of {', '.join(stacks)}",
+        hint=f"name one of these stacks: --stack {stacks[0]}",
+    )
