@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, assert_never
 
 from attrs import evolve
 
+from meshswarm.agent.builds.server import BuildServer
 from meshswarm.agent.disks.space import DiskSpace
 from meshswarm.agent.disks.watch import DiskWatch
 from meshswarm.agent.entry.feed import EntryFeed
@@ -142,13 +143,17 @@ class Agent:
             calls=host.calls,
             traffic=self._traffic,
         )
-        self._serve_registries()
+        self._serve(endpoint, settings, data_dir)
         self._images = self._image_service(settings, identity, data_dir)
-        serve_logs(endpoint, self._runtime_of)
-        serve_stats(endpoint, self._runtimes.values(), data_dir)
         self._volumes = self._transfers(settings, identity, data_dir)
         self._pipes = PipeServer(endpoint, self._runtime_of)
         self._entry = self._entry_feed(root)
+
+    def _serve(self, endpoint: Endpoint, settings: AgentSettings, data_dir: Path) -> None:
+        self._serve_registries()
+        BuildServer(settings, data_dir, self._space).serve(endpoint)
+        serve_logs(endpoint, self._runtime_of)
+        serve_stats(endpoint, self._runtimes.values(), data_dir)
 
     def _serve_registries(self) -> None:
         # Only the real Docker runtime has this part, and importing its class would load the SDK.

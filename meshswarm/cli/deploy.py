@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.build.options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.messages import count, say
 from meshswarm.cli.options import WAIT_S, Detach, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.project import (
@@ -15,7 +16,6 @@ from meshswarm.cli.project import (
     find_project,
     load,
     load_stack,
-    refuse_unbuilt,
     removed_by,
 )
 from meshswarm.cli.registry.options import ResolveImage, WithRegistryAuth
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from meshswarm.store.view import View
 
 
-__all__ = ["deploy", "load_stack", "put_files", "put_stack"]
+__all__ = ["deploy", "load_stack", "put_files", "put_stack", "with_images"]
 
 
 Replace = Annotated[
@@ -40,6 +40,13 @@ Replace = Annotated[
     typer.Option(
         "--replace",
         help="Remove another project that has the same name, and deploy this one in its place.",
+    ),
+]
+DryRun = Annotated[
+    bool,
+    typer.Option(
+        "--dry-run",
+        help="Print what would change, or with -o yaml the whole stack. Change nothing.",
     ),
 ]
 
@@ -54,15 +61,11 @@ def deploy(
     replace: Replace = False,
     resolve: ResolveImage = Resolve.ALWAYS,
     with_logins: WithRegistryAuth = False,
+    build: Rebuild = None,
+    build_on: BuildOn = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
-    dry_run: Annotated[
-        bool,
-        typer.Option(
-            "--dry-run",
-            help="Print what would change, or with -o yaml the whole stack. Change nothing.",
-        ),
-    ] = False,
+    dry_run: DryRun = False,
     output: Output = None,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
@@ -73,29 +76,29 @@ def deploy(
     set `replicas`, the number that `service scale` has set stays. The exit code is 9 if the new
     version failed and was rolled back.
 
-    Example: `meshswarm deploy`, `meshswarm deploy -f compose.yml -f live.yml -p shop`
+    Example: `meshswarm deploy --build`, `meshswarm deploy -f compose.yml -f live.yml -p shop`
     """
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deployed_files import check_project, note_project
     from meshswarm.cli.network_specs import specs_of
     from meshswarm.cli.registry.deploying import take_logins
 
-    options = options_of(ctx, output)
+    options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
     project = find_project(file, files, name, profiles, env_files)
     loaded = load(project)
-    refuse_unbuilt(loaded)
     spec = loaded.spec
     if dry_run:
-        _tell_changes(options, loaded, resolve)
+        _tell_changes(options, loaded, resolve, rebuild)
         return
     sent: list[str] = []
 
     async def put(client: "Client") -> None:
         if not replace:
             await check_project(client, spec, project)
+        built = await with_images(client, loaded, rebuild, build_on, replace=replace)
         if with_logins:
             await take_logins(client, specs_of(spec))
-        await put_stack(client, options, loaded, detach, timeout, replace, sent, noted, resolve)
+        await put_stack(client, options, built, detach, timeout, replace, sent, noted, resolve)
 
     async def noted(client: "Client") -> None:
         await note_project(client, spec.name, project)
@@ -107,16 +110,19 @@ def deploy(
             f"interrupted: the cluster completes the deploy; `meshswarm stack ps {spec.name}` "
             "shows how far"
             if sent
-            else "interrupted: nothing was changed"
+            else f"interrupted: {'no service' if loaded.builds else 'nothing'} was changed"
         )
         raise typer.Exit(130) from None
 
 
-def _tell_changes(options: Options, loaded: "Loaded", resolve: Resolve) -> None:
+def _tell_changes(
+    options: Options, loaded: "Loaded", resolve: Resolve, rebuild: bool | None
+) -> None:
     """Print what a deploy would change, or for programs the whole stack.
 
     Without a cluster, print what the file describes.
     """
+    from meshswarm.cli.build.choice import foretell_builds
     from meshswarm.cli.connection import ask
     from meshswarm.cli.dry_run import Planned, planned
     from meshswarm.cli.output import show_document
@@ -127,8 +133,13 @@ def _tell_changes(options: Options, loaded: "Loaded", resolve: Resolve) -> None:
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, plain(loaded.spec))
         return
+
+    async def compare(client: "Client") -> Planned:
+        await foretell_builds(client, loaded, rebuild)
+        return await planned(client, loaded, resolve)
+
     try:
-        plan = ask(options, lambda client: planned(client, loaded, resolve))
+        plan = ask(options, compare)
     except (NotFound, Unavailable) as error:
         if isinstance(error, NotFound) and options.context is not None:
             raise
@@ -142,6 +153,31 @@ def _tell_changes(options: Options, loaded: "Loaded", resolve: Resolve) -> None:
     warn_of_volumes(plan.before, plan.specs)
     for line in plan.changes if options.format is Format.NAME else plan.lines():
         print(line)
+
+
+async def with_images(
+    client: "Client",
+    loaded: "Loaded",
+    rebuild: bool | None = None,
+    node: str | None = None,
+    *,
+    replace: bool = False,
+) -> "Loaded":
+    """Return the stack after building its images: all, none, or by default the missing ones."""
+    if not loaded.builds:
+        if rebuild:
+            say("note: nothing is built, since no service or job has `build`")
+        return loaded
+    from meshswarm.cli.build.choice import wanted_builds
+    from meshswarm.store.view import Table
+
+    view = await client.read(Table.SERVICES, Table.JOBS, Table.NODES, Table.IMAGES, Table.MEMBERS)
+    removed_by(view, loaded.spec, replace=replace)  # another project must keep its images
+    if not (wanted := wanted_builds(view, loaded, rebuild)):
+        return loaded
+    from meshswarm.cli.build.deploying import build_and_push
+
+    return await build_and_push(client, view, loaded, wanted, node)
 
 
 async def put_stack(

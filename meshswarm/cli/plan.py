@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.build.options import Rebuild
 from meshswarm.cli.options import Format, Output, options_of
 from meshswarm.cli.project import (
     EnvFiles,
@@ -13,7 +14,6 @@ from meshswarm.cli.project import (
     Profiles,
     find_project,
     load,
-    refuse_unbuilt,
     removed_by,
 )
 from meshswarm.cli.registry.options import ResolveImage
@@ -42,6 +42,7 @@ def plan(
         ),
     ] = False,
     resolve: ResolveImage = Resolve.ALWAYS,
+    build: Rebuild = None,
     exit_code: Annotated[
         bool,
         typer.Option(
@@ -57,6 +58,7 @@ def plan(
 
     Example: `meshswarm plan`, `meshswarm plan -f compose.yml -f live.yml --exit-code`
     """
+    from meshswarm.cli.build.choice import foretell_builds
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deployed_files import check_project
     from meshswarm.cli.messages import count
@@ -66,11 +68,11 @@ def plan(
     options = options_of(ctx, output)
     project = find_project(file, files, name, profiles, env_files)
     loaded = load(project)
-    refuse_unbuilt(loaded)
 
     async def planned(client: "Client") -> "StackPlan":
         if not replace:
             await check_project(client, loaded.spec, project)
+        await foretell_builds(client, loaded, build)
         return await planned_stack(client, loaded, replace=replace, resolve=resolve)
 
     found = ask(options, planned)

@@ -131,21 +131,6 @@ def read(path: str) -> bytes | None:
 # --- before a deploy ----------------------------------------------------------------------------
 
 
-def refuse_unbuilt(loaded: "Loaded") -> None:
-    """Raise `Invalid` if a service needs an image that must be built first."""
-    from meshswarm.errors import Invalid
-
-    if loaded.builds:
-        first = loaded.builds[0]
-        raise Invalid(
-            f"images are not built here: {', '.join(one.service for one in loaded.builds)} "
-            f"{'has' if len(loaded.builds) == 1 else 'have'} `build` and no `image`",
-            details=[f"{one.service}: {one.command}" for one in loaded.builds],
-            hint=f"build them, bring them to the nodes, and write `image: {first.image}` "
-            f"beside `build` of {first.service}",
-        )
-
-
 def removed_by(view: "View", spec: "StackSpec", *, replace: bool = False) -> list[str]:
     """Return the services and jobs of the stack that this spec no longer has.
 

@@ -274,8 +274,6 @@ def _for_docker(stack: _Stack, section: Section, task: TaskSpec) -> TaskSpec:
             task = evolve(task, image=image, pull_policy=image_builds.POLICY)
         else:
             image_builds.report_missing(section)
-    elif "build" in section.places:
-        section.at("build").warn("nothing is built here: the image of that name is used")
     if "image" in section.values and task.image and task.image.split() != [task.image]:
         section.at("image").cannot_run("is empty, or holds a blank")
     mode: NetworkMode | sharing.Owner | None = section.get("network_mode")
@@ -291,7 +289,7 @@ def _for_process(section: Section, task: TaskSpec) -> TaskSpec:
         attribute = place.session.table.get(place.pattern)
         if attribute is not None and attribute.not_in_process:
             place.fault(f"not in the process runtime: {attribute.not_in_process}")
-        if key == "image":
+        if key in ("image", "build"):
             place.warn("the process runtime uses no image")
     words = (*(task.entrypoint or ()), *(task.command or ()))
     if not words and not section.is_wrong("entrypoint") and not section.is_wrong("command"):

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from meshswarm.compose import parse_text
+from meshswarm.compose import image_builds, parse_text
 from meshswarm.compose.assembly import Read
 from meshswarm.compose.cursor import Cursor, Section
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
@@ -115,6 +115,7 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
     """
     sections: Mapping[str, Section] = root.get(f"{kind.value}s", {})
     used = _used(kind, root)
+    of_builds = dict(image_builds.secret_uses(root)) if kind is FileKind.SECRET else {}
     names: dict[str, str] = {}
     contents: list[Content] = []
     for key, defined in sections.items():
@@ -137,6 +138,8 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
             what = "needs" if not given else "has more than one, and needs just one, of"
             defined.cursor.fault(f"{what} {which}, or external: true")
             continue
+        if key not in used and key in of_builds:
+            continue  # only the client needs it
         if key not in used and _is_missing(defined, given[0], read):
             defined.at(given[0]).warn(f"no service uses the {kind.value} `{key}`: it is left out")
             continue

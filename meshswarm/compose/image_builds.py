@@ -1,10 +1,4 @@
-"""Find the images that must be built, with their names and the commands that build them."""
-
-import posixpath
-import shlex
-from typing import Any
-
-from attrs import frozen
+"""Read the values under `build`, and the name and pull policy of a service's image."""
 
 from meshswarm.compose import parse_text, value_types
 from meshswarm.compose.cursor import Cursor, Section
@@ -12,31 +6,19 @@ from meshswarm.compose.cursor import Cursor, Section
 POLICY = "build"
 """The `pull_policy` of an image that no registry has."""
 
-_IN_COMMAND = frozenset({"context", "dockerfile", "target", "network", "platforms", "args"})
-"""The attributes of `build` that the suggested command has. It names the others in a comment."""
 
-
-@frozen(kw_only=True)
-class Build:
-    """An image that must be built before the service can run."""
-
-    service: str
-    """The name of the service in the file."""
-    image: str
-    command: str
-    """The command that builds the image, run in the project directory."""
-
-
-def build(cursor: Cursor) -> str | dict[str, Any] | None:
+def build(cursor: Cursor) -> Section | None:
     """Read how an image is built: the path of its context, or a mapping."""
     if cursor.is_text:
-        return value_types.text(cursor)
+        return Section(cursor=cursor, values={"context": value_types.text(cursor)}, places={})
     found: Section | None = value_types.section(cursor)
     if found is None:
         return None
     if {"dockerfile", "dockerfile_inline"} <= found.places.keys():
         found.at("dockerfile_inline").fault("does not go with `dockerfile`; remove one of the two")
-    return dict(found.values)
+    if found.get("isolation", "default") != "default":
+        found.at("isolation").warn("has no effect: engines on Linux have only `default`")
+    return found
 
 
 def contexts(cursor: Cursor) -> dict[str, str]:
@@ -63,15 +45,20 @@ def ssh(cursor: Cursor) -> dict[str, str | None]:
     return found
 
 
+def secret_uses(root: Section) -> list[tuple[str, Cursor]]:
+    """Return the name and the place of each secret that a build uses."""
+    return [
+        (use if isinstance(use, str) else use.get("source", ""), place)
+        for user in (*root.get("services", {}).values(), *root.get("jobs", {}).values())
+        for use, place in (user.get("build") or {}).get("secrets", ())
+    ]
+
+
 def check_secrets(root: Section) -> None:
     """Report secrets of builds that the file does not define."""
-    known = root.get("secrets", {})
-    for service in root.get("services", {}).values():
-        how = service.get("build")
-        for use, place in how.get("secrets", ()) if isinstance(how, dict) else ():
-            key = use if isinstance(use, str) else use.get("source", "")
-            if key not in known:
-                place.fault(f"there is no `{key:.80}` under the file's own `secrets`")
+    for key, place in secret_uses(root):
+        if key not in root.get("secrets", {}):
+            place.fault(f"there is no `{key:.80}` under the file's own `secrets`")
 
 
 def flag_or_text(cursor: Cursor) -> str:
@@ -111,48 +98,3 @@ def pull_policy(service: Section) -> str:
     if not policy.startswith("every_"):
         return policy
     return f"every_{parse_text.duration(policy.removeprefix('every_')):.0f}s"
-
-
-def to_build(services: dict[str, Section], stack: str) -> tuple[Build, ...]:
-    """Return the images to build: those of services with `build` and without `image`."""
-    return tuple(
-        Build(service=key, image=image_of(section, stack), command=_command(section, stack))
-        for key, section in sorted(services.items())
-        if "build" in section.places and "image" not in section.places
-    )
-
-
-def _command(service: Section, stack: str) -> str:
-    build = service.get("build")
-    options = build if isinstance(build, dict) else {"context": build}
-    words = ["docker", "build", "-t", image_of(service, stack)]
-    context = str(options.get("context") or ".")
-    is_remote = "://" in context or context.startswith("git@")
-    if not is_remote:
-        context = _from_project(service.at("build"), context)
-    if file := options.get("dockerfile"):
-        words += ["-f", file if is_remote else posixpath.join(context, file)]
-    for key in ("target", "network"):
-        if options.get(key):
-            words += [f"--{key}", options[key]]
-    if platforms := options.get("platforms"):
-        words += ["--platform", ",".join(platforms)]
-    for name, written in options.get("args", {}).items():
-        value = service.cursor.session.variables.get(name) if written is None else written
-        if value is not None:
-            words += ["--build-arg", f"{name}={value}"]
-    others = ", ".join(sorted(options.keys() - _IN_COMMAND))
-    return shlex.join([*words, context]) + (f"  # add the options for: {others}" if others else "")
-
-
-def _from_project(place: Cursor, context: str) -> str:
-    """Return the path of a build's context from the project directory.
-
-    An included or extended file may be in another folder.
-    """
-    if place.kind == "a mapping":
-        place = (place.entries() or {}).get("context", place)
-    start = place.session.directory
-    if place.directory == start or context.startswith(("/", "~")):
-        return context
-    return f"./{posixpath.relpath(posixpath.join(place.directory, context), start)}"

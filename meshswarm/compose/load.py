@@ -10,7 +10,6 @@ from attrs import evolve, frozen
 
 from meshswarm.compose import (
     convert,
-    image_builds,
     older_forms,
     profiles,
     stack_name,
@@ -20,10 +19,10 @@ from meshswarm.compose import (
 )
 from meshswarm.compose.assembly import Assembler, Read
 from meshswarm.compose.attributes.table import TABLE
+from meshswarm.compose.build_specs import Build, builds_of
 from meshswarm.compose.cursor import Cursor, Session
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.files import Content
-from meshswarm.compose.image_builds import Build
 from meshswarm.compose.interpolate import Variables, is_clean
 from meshswarm.compose.project import Project, SourceFile, variables_of
 from meshswarm.compose.project_files import FilePacker, Look, Taken, Writable, with_files
@@ -52,7 +51,7 @@ class Loaded:
     left_out: frozenset[str] = frozenset()
     """The full names of services whose profiles are not chosen."""
     builds: tuple[Build, ...] = ()
-    """The images that must be built first: those of services with `build` and without `image`."""
+    """How the images of the services and jobs with `build` are built."""
     taken: tuple[Taken, ...] = ()
     """The files and folders of the project that services mount. `files` has their contents."""
     writable: tuple[Writable, ...] = ()
@@ -185,14 +184,13 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         if section.get("scale") is None
         and ((deploy := section.get("deploy")) is None or deploy.get("replicas") is None)
     )
-    builds = image_builds.to_build(root.get("services", {}), name)
     return Loaded(
         spec=with_backups(spec, root),
         files=files,
         warnings=(),
         without_replicas=silent,
         left_out=frozenset(f"{name}_{entry.key}" for entry in cursor.session.left_out),
-        builds=builds,
+        builds=builds_of(root, spec),
         taken=taken,
         writable=writable,
     )

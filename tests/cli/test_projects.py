@@ -118,13 +118,33 @@ def test_what_a_deploy_removes_is_said(client, folder, capsys):
     assert "removing what is no longer in the file: shop_db\n" in capsys.readouterr().err
 
 
-def test_an_image_that_must_be_built_is_refused_with_the_command(client, folder, capsys):
-    text = "services: {web: {build: {context: ./web, dockerfile: Live}}}"
-    (folder / "compose.yaml").write_text(text)
-    assert main(["deploy", "--dry-run"], client.connect) == 3
-    capsys.readouterr()
-    assert main(["deploy"], client.connect) == 3
-    assert "docker build -t shop-web -f ./web/Live ./web" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("build", "arguments", "code", "words"),
+    [
+        (".", "deploy --dry-run", 0, "would build shop-web\n"),
+        (".", "plan", 0, "would build shop-web\n"),
+        ("., image: app", "plan", 0, "images for web come from the nodes or a registry"),
+        ("., image: app", "plan --build", 0, "would build app\n"),
+        ("., image: app, pull_policy: build", "plan", 0, "would build app\n"),
+        (".", "deploy --no-build", 3, "the cluster has no image shop-web"),
+        (".", "deploy --no-build --build-on n1", 2, "does not go with --no-build"),
+        (".", "deploy --build-on nobody", 5, "nobody"),
+        (".", "deploy", 1, "meshswarm deploy --build-on NODE"),
+        ("./web", "deploy", 3, "web is not a folder"),
+        ("{dockerfile: Live}", "plan", 3, "at: compose.yaml:1, services.web.build"),
+        ("{ssh: [default]}", "deploy", 3, "buildx for ssh, which is not installed"),
+        ("{ssh: [default]}", "deploy --build-on n1", 3, "deploy without --build-on"),
+    ],
+)
+def test_builds_on_a_host_without_docker(
+    client, folder, capsys, monkeypatch, build, arguments, code, words
+):
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{folder}/none")
+    monkeypatch.setenv("PATH", str(folder))
+    (folder / "compose.yaml").write_text(f"services: {{web: {{build: {build}}}}}")
+    (folder / "Dockerfile").write_text("FROM scratch")
+    assert main(arguments.split(), client.connect) == code
+    assert words in capsys.readouterr().err
 
 
 def test_config_prints_the_resolved_project(client, folder, capsys):

@@ -342,20 +342,16 @@ def test_a_refusal_has_a_way_out(attribute, way_out):
 
 
 @pytest.mark.parametrize(
-    ("build", "rest"),
+    ("build", "context", "args"),
     [
-        (".", "./sub"),
-        ("{args: [A=b c, B, C]}", "--build-arg 'A=b c' --build-arg B=1 ./sub"),
-        ("{context: /src, dockerfile: /Live}", "-f /Live /src"),
-        ("{context: 'git@host:a.git', dockerfile: Live}", "-f Live git@host:a.git"),
-        (
-            "{platforms: [linux/arm64], network: host}",
-            "--network host --platform linux/arm64 ./sub",
-        ),
-        ("{ssh: [default]}", "./sub  # add the options for: ssh"),
+        (".", "/sub", {}),
+        ("{args: [A=b c, B, C]}", "/sub", {"A": "b c", "B": "1"}),
+        ("{context: /src}", "/src", {}),
+        ("{context: 'git@host:a.git'}", "git@host:a.git", {}),
     ],
 )
-def test_the_build_command_builds_what_the_file_says(build, rest):
+def test_the_build_of_an_included_file_starts_in_its_folder(build, context, args):
     files = {"compose.yml": "include: [sub/a.yml]", ".env": "B=1"}
     [found] = project(files | {"sub/a.yml": f"services: {{a: {{build: {build}}}}}"}).builds
-    assert found.command == f"docker build -t p-a {rest}"
+    assert (found.folder or found.recipe.remote).endswith(context)
+    assert (found.image, found.recipe.args) == ("p-a", args)

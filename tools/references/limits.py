@@ -15,6 +15,7 @@ from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
 from meshswarm.model import addresses, node, registry
+from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
@@ -78,6 +79,8 @@ LIMITS = {
         Limit("Jobs", _number(jobs.MAX_JOBS), REFUSED),
         Limit("Active runs of a job", _number(jobs.MAX_RUNS), "The fire is skipped"),
         Limit("Kept runs of a job", _number(jobs.MAX_KEPT), REFUSED),
+        Limit("Builds on a node at once", _number(MAX_BUILDS), REFUSED),
+        Limit("Context of a build on a node", _size(MAX_CONTEXT_BYTES), REFUSED),
         Limit("Configs", _number(configs.MAX_CONFIGS), REFUSED),
         Limit("Size of a config", f"{_number(configs.MAX_CONFIG_BYTES)} bytes", REFUSED),
         Limit("Secrets", _number(files.MAX_SECRETS), REFUSED),

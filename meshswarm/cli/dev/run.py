@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from meshswarm.cli.deploy import load_stack, put_files, put_stack
+from meshswarm.cli.deploy import load_stack, put_files, put_stack, with_images
 from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.layout import Layout
@@ -117,7 +117,8 @@ async def _wait_until_up(options: Options, files: Layout) -> str | None:
 
 async def _deploy(options: Options, files: Layout, stack: "Loaded") -> None:
     async with options.connect(files.client) as client:
-        await put_stack(client, options, stack, detach=False, timeout_s=WAIT_S)
+        built = await with_images(client, stack)
+        await put_stack(client, options, built, detach=False, timeout_s=WAIT_S)
 
 
 def _detached(files: Layout) -> "subprocess.Popen[bytes]":

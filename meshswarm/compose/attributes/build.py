@@ -1,4 +1,4 @@
-"""The attributes under `build`. They are checked, and name the command that builds the image."""
+"""The attributes under `build`."""
 
 from meshswarm.compose import container, files, image_builds, value_types
 from meshswarm.compose.attributes.notation import Rows, under, yes
@@ -13,24 +13,24 @@ BUILD: Rows = (
     yes("args", value_types.environment, "Variables of the build"),
     yes("labels", value_types.labels, "Labels of the image"),
     yes("tags", list_of(text), "Further names of the image"),
-    yes("platforms", list_of(text), "The platforms to build for"),
-    yes("additional_contexts", image_builds.contexts, "Further folders or images, by name"),
+    yes("platforms", list_of(text), "The possible platforms; that of the nodes is built"),
+    yes("additional_contexts", image_builds.contexts, "Further sources by name; needs buildx"),
     yes("cache_from", list_of(text), "Where cached steps are read"),
-    yes("cache_to", list_of(text), "Where cached steps are stored"),
+    yes("cache_to", list_of(text), "Where cached steps are stored; needs buildx"),
     yes("no_cache", flag, "true: do not use cached steps"),
-    yes("no_cache_filter", container.one_or_more, "The stages that do not use cached steps"),
+    yes("no_cache_filter", container.one_or_more, "Stages built anew; needs buildx"),
     yes("pull", flag, "true: pull the base images again"),
     yes("network", text, "The network of the build"),
     yes("extra_hosts", container.hosts, "Further host names with their addresses"),
     yes("shm_size", container.size, "Size of /dev/shm"),
     yes("ulimits", container.ulimits, "The limits of processes"),
     *under("ulimits.*", *container.ULIMIT),
-    yes("secrets", files.uses, "The secrets that the steps may read"),
+    yes("secrets", files.uses, "The secrets that the steps may read; needs buildx"),
     *under("secrets.*", *USE),
-    yes("ssh", image_builds.ssh, "The SSH agents or keys that the steps may use"),
-    yes("entitlements", list_of(text), "Further rights of the build"),
-    yes("privileged", flag, "true: the build may do all that root on the host may do"),
-    yes("isolation", text, "Isolation technology (Windows)"),
-    yes("provenance", image_builds.flag_or_text, "The attestation of the build"),
-    yes("sbom", image_builds.flag_or_text, "The list of packages in the image"),
+    yes("ssh", image_builds.ssh, "The SSH agents or keys that the steps may use; needs buildx"),
+    yes("entitlements", list_of(text), "Further rights of the build; needs buildx"),
+    yes("privileged", flag, "true: steps may ask for the powers of root on the host; needs buildx"),
+    yes("isolation", text, "Isolation technology; only `default` exists on Linux"),
+    yes("provenance", image_builds.flag_or_text, "The attestation of the build; needs buildx"),
+    yes("sbom", image_builds.flag_or_text, "The list of packages in the image; needs buildx"),
 )

@@ -316,7 +316,7 @@ _SERVICE: _Rows = (
         written(parse_text.age),
         "The age at which `pull_policy: refresh` pulls the image again: 12h, 3d",
     ),
-    _yes("build", image_builds.build, "How to build the image; meshswarm does not build it"),
+    _yes("build", image_builds.build, "How `meshswarm deploy --build` builds the image"),
     *_under("build", *BUILD),
     _yes(
         "container_name",

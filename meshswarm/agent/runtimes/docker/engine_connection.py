@@ -83,7 +83,7 @@ class EngineConnection:
         ) as error:
             self.close()
             raise RuntimeFailure(
-                Reason.RUNTIME_UNAVAILABLE, f"the Docker engine does not answer: {_cause(error)}"
+                Reason.RUNTIME_UNAVAILABLE, f"the Docker engine does not answer: {cause_of(error)}"
             ) from error
 
     def _connected(self) -> Clients:
@@ -103,7 +103,7 @@ class EngineConnection:
         return kept
 
 
-def _cause(error: BaseException) -> str:
+def cause_of(error: BaseException) -> str:
     """Return the message of the innermost error."""
     inner: BaseException | None = error
     while inner is not None:

@@ -1,0 +1,1 @@
+"""Build images with a Docker engine. Clients use this package for their own engine too."""

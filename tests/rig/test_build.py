@@ -1,0 +1,124 @@
+"""An application is built from a folder, and runs on three hosts that never saw a registry."""
+
+import base64
+import json
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.rig.test_services import are_ready
+from tests.support.build_projects import write
+from tests.support.dev import Dev, command, eventually
+from tests.support.docker_engine import IMAGE
+from tests.support.registry import HOST, PASSWORDS, USER, Registry
+from tools.rig.fleet import Fleet, fleet
+
+pytestmark = pytest.mark.engines
+
+BUILD_S = 300.0
+
+COMPOSE = """
+x-run: &run {command: [sleep, "1000"], stop_signal: SIGKILL, network_mode: none}
+services:
+  app:
+    <<: *run
+    build: {context: app, target: live, args: {BASE: $COMPOSE_PROJECT_NAME-base}, pull: true}
+    deploy: {mode: global}
+  base: {<<: *run, build: base}
+jobs:
+  report: {<<: *run, build: base, triggers: {manual: true}}
+"""
+APP = """ARG BASE
+FROM $BASE AS live
+COPY . /app
+RUN --mount=type=cache,target=/cache sh /app/step
+FROM live
+RUN false
+"""
+FILES = {
+    "compose.yml": COMPOSE,
+    "base/Dockerfile": f"FROM {IMAGE}\nCOPY word /",
+    "base/word": "base ",
+    "app/Dockerfile": APP,
+    "app/.dockerignore": "key",
+    "app/key": "hush",
+    "app/step": "test ! -e /app/key && echo one >> /word",
+    f"app/{'long' * 30}": "x" * 1_500_000,
+}
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[Fleet]:
+    with fleet("a", "b", "c") as made:
+        eventually(lambda: are_ready(made))
+        yield made
+
+
+def deploy(hosts: Fleet, folder: Path, *arguments: str, code: int = 0) -> str:
+    done = Dev(hosts.folder).try_("deploy", str(folder), *arguments, timeout_s=BUILD_S)
+    assert done.returncode == code, done.stderr
+    return done.stderr
+
+
+def words(hosts: Fleet, service: str) -> list[str]:
+    running = hosts.running(service)
+    return [hosts.engines[one.host].docker("exec", one.id, "cat", "/word") for one in running]
+
+
+@pytest.mark.parametrize(("stack", "option"), [("here", "--build"), ("there", "--build-on=b")])
+def test_only_a_changed_and_successful_build_replaces_tasks(
+    hosts, tmp_path, monkeypatch, stack, option
+):
+    engine = hosts.engines["a"].url if stack == "here" else f"unix://{tmp_path}/none"
+    monkeypatch.setenv("DOCKER_HOST", engine)
+    write(folder := tmp_path / stack, FILES)
+    assert f"built {stack}-base and {stack}-report" in deploy(hosts, folder, option)
+    assert words(hosts, f"{stack}_app") == ["base one"] * 3
+    base = hosts.running(f"{stack}_base")
+
+    write(folder, {"base/word": "other ", "app/step": "printf 'no luck'; exit 7"})
+    assert "sh /app/step\n  - no luck\n" in deploy(hosts, folder, option, code=1)
+    assert "come from the cluster" in deploy(hosts, folder)
+
+    write(folder, FILES | {"app/step": "echo two >> /word"})
+    deploy(hosts, folder, option)
+    assert words(hosts, f"{stack}_app") == ["base two"] * 3
+    assert hosts.running(f"{stack}_base") == base
+
+
+def test_ctrl_c_ends_the_build_on_the_node(hosts, tmp_path, monkeypatch):
+    monkeypatch.setenv("MESHSWARM_CONTEXT", str(hosts.context))
+    dockerfile = f"FROM {IMAGE}\nRUN sleep 1000; echo {hosts.folder}/step"
+    write(tmp_path, {"compose.yml": "services: {a: {build: .}}", "Dockerfile": dockerfile})
+
+    def is_running() -> bool:
+        listed = subprocess.run(["busybox", "ps"], check=True, capture_output=True).stdout
+        return f"{hosts.folder}/step".encode() in listed
+
+    arguments = command("deploy", str(tmp_path), "-p", "slow", "--build-on", "c")
+    with subprocess.Popen(arguments) as process:
+        try:
+            eventually(is_running)
+        finally:
+            process.send_signal(signal.SIGINT)
+    assert process.returncode == 130
+    eventually(lambda: not is_running())
+
+
+def test_a_node_pulls_a_private_base_with_the_clients_login(hosts, tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    dockerfile = f'FROM {HOST}/app:1\nRUN ["/busybox", "cat", "/version", "/missing"]'
+    write(tmp_path, {"compose.yml": "services: {a: {build: .}}", "Dockerfile": dockerfile})
+    login = {"auth": base64.b64encode(f"{USER}:{PASSWORDS[0]}".encode()).decode()}
+    registry = Registry(hosts.rig)
+    try:
+        registry.start("c")
+        registry.publish("from the registry")
+        assert "needs `docker login`" in deploy(hosts, tmp_path, "--build-on=c", code=1)
+        write(tmp_path, {"config.json": json.dumps({"auths": {HOST: login}})})
+        assert "from the registry" in deploy(hosts, tmp_path, "--build-on=c", code=1)
+    finally:
+        registry.stop()
