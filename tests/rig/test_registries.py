@@ -137,7 +137,7 @@ def _lose_the_registry(user, registry):
 
 
 def _search_for_passwords(user):
-    for line in ("registry ls -o json", "cluster log", "secret ls", "ps -o json"):
+    for line in ("registry ls -o json", "cluster log --tail 2000", "secret ls", "ps -o json"):
         user.run(line)
     assert f"store the login for {HOST}" in user.printed
     words = [one.encode() for password in PASSWORDS for one in (password, basic(password))]

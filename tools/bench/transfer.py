@@ -3,8 +3,8 @@
     python3 tools/run.py bench transfer [--megabytes 500] [--volume-megabytes 1000] [--runs 3]
 
 whole    an image of ten layers, by turns: `docker save | docker load` to one host, and the command
-         `image push` to three nodes
-change   1 MB on top of these layers, in both ways. `receiving` leaves out the client's start and
+         `image push` to three nodes. `tee` feeds one save to three loads: the engines' own work
+change   1 MB on top of these layers, in each way. `receiving` leaves out the client's start and
          its `docker save`: it lasts from the image's row until all three nodes have the image
 volume   `volume move` beside a plain copy
 calm     new terms, nodes that were suspected, and the longest delay of a manager's event loop,
@@ -31,12 +31,15 @@ from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 
 LAYERS = 10
+WAYS = ("pipe", "tee", "push")
 
 
-def piped(source: Engine, target: Engine, name: str) -> float:
-    """Return the seconds that `docker save | docker load` takes."""
+def piped(source: Engine, targets: list[Engine], name: str) -> float:
+    """Return the seconds that one `docker save` into a `docker load` on each target takes."""
     began = time.perf_counter()
-    line = f"docker -H {source.url} save {name} | docker -H {target.url} load"
+    first, *others = (f"docker -H {target.url} load" for target in targets)
+    tees = "".join(f"tee >({load} >&2) | " for load in others)
+    line = f"docker -H {source.url} save {name} | {tees}{first}"
     subprocess.run(["bash", "-o", "pipefail", "-c", line], check=True, capture_output=True)
     return time.perf_counter() - began
 
@@ -62,27 +65,27 @@ async def pushed(hosts: Fleet, source: Engine, name: str) -> tuple[float, float]
 
 
 def images(shop: Shop, source: Engine, megabytes: int, runs: int) -> None:
-    """Measure both ways by turns, each with layers that no receiver has seen."""
+    """Measure the ways by turns, each with layers that no receiver has seen."""
     hosts, lasted = shop.hosts, defaultdict[tuple[str, str], list[float]](list)
     for run in range(runs):
-        for way in ("pipe", "push")[:: -1 if run % 2 else 1]:
+        for way in WAYS[run % 3 :] + WAYS[: run % 3]:
+            targets = [hosts.engines[host] for host in {"pipe": "a", "tee": "abc"}.get(way, "")]
             sizes = [megabytes * 10**6 // LAYERS] * LAYERS + [10**6]
             layers = [tar_of({f"file{at}": os.urandom(size)}) for at, size in enumerate(sizes)]
             for case, some in (("whole", layers[:-1]), ("change", layers)):
                 put(source.url, f"{case}:latest", some)
                 os.sync()
-                if way == "pipe":
-                    lasted[case, way].append(piped(source, hosts.engines["a"], case))
+                if targets:
+                    lasted[case, way].append(piped(source, targets, case))
                 else:
                     total_s, receiving_s = asyncio.run(pushed(hosts, source, case))
                     lasted[case, way].append(total_s)
                     lasted[case, "receiving"].append(receiving_s)
-            source.docker("rmi", "whole", "change")
-            if way == "pipe":
-                hosts.engines["a"].docker("rmi", "whole", "change")
+            for engine in (source, *targets):
+                engine.docker("rmi", "whole", "change")
     for case, compared in (("whole", "push"), ("change", "receiving")):
         medians = {
-            way: statistics.median(lasted[case, way]) for way in ("pipe", "push", "receiving")
+            way: statistics.median(lasted[case, way]) for way in (*WAYS, "receiving")
         }
         figures = {f"{way}_s": round(seconds, 2) for way, seconds in medians.items()}
         ratio = round(medians[compared] / medians["pipe"], 2)

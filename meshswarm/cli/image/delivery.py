@@ -47,6 +47,7 @@ class Target:
     loads: bool
     link: NodeLink | None = None
     absent_since_s: float | None = None
+    said: str = ""
     said_s: float = 0.0
     is_done: bool = False
     is_announced: bool = False
@@ -184,6 +185,6 @@ class Delivery:
             await asyncio.sleep(RETRY_S)  # another client may be sending the same blob
 
     def _show(self, target: Target, text: str) -> None:
-        if time.monotonic() - target.said_s >= SAY_S:
-            target.said_s = time.monotonic()
+        if text != target.said and time.monotonic() - target.said_s >= SAY_S:
+            target.said, target.said_s = text, time.monotonic()
             say(f"{self._name}: {text}")
