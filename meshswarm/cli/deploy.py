@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.build.options import BuildOn, Rebuild, rebuild_of
+from meshswarm.cli.builds.options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.messages import count, say
 from meshswarm.cli.options import WAIT_S, Detach, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.project import (
@@ -122,7 +122,7 @@ def _tell_changes(
 
     Without a cluster, print what the file describes.
     """
-    from meshswarm.cli.build.choice import foretell_builds
+    from meshswarm.cli.builds.choice import foretell_builds
     from meshswarm.cli.connection import ask
     from meshswarm.cli.dry_run import Planned, planned
     from meshswarm.cli.output import show_document
@@ -168,14 +168,14 @@ async def with_images(
         if rebuild:
             say("note: nothing is built, since no service or job has `build`")
         return loaded
-    from meshswarm.cli.build.choice import wanted_builds
+    from meshswarm.cli.builds.choice import wanted_builds
     from meshswarm.store.view import Table
 
     view = await client.read(Table.SERVICES, Table.JOBS, Table.NODES, Table.IMAGES, Table.MEMBERS)
     removed_by(view, loaded.spec, replace=replace)  # another project must keep its images
     if not (wanted := wanted_builds(view, loaded, rebuild)):
         return loaded
-    from meshswarm.cli.build.deploying import build_and_push
+    from meshswarm.cli.builds.deploying import build_and_push
 
     return await build_and_push(client, view, loaded, wanted, node)
 

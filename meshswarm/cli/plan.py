@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.build.options import Rebuild
+from meshswarm.cli.builds.options import Rebuild
 from meshswarm.cli.options import Format, Output, options_of
 from meshswarm.cli.project import (
     EnvFiles,
@@ -58,7 +58,7 @@ def plan(
 
     Example: `meshswarm plan`, `meshswarm plan -f compose.yml -f live.yml --exit-code`
     """
-    from meshswarm.cli.build.choice import foretell_builds
+    from meshswarm.cli.builds.choice import foretell_builds
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deployed_files import check_project
     from meshswarm.cli.messages import count

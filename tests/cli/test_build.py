@@ -11,11 +11,11 @@ import pytest
 
 from meshswarm.agent.builds.client_engine import context_variables
 from meshswarm.agent.builds.logins import logins_for
-from meshswarm.cli.build import buildx
-from meshswarm.cli.build.context import dockerfile_of, pack
-from meshswarm.cli.build.dockerfile import images_in, renamed
-from meshswarm.cli.build.dockerignore import Ignored
-from meshswarm.cli.build.order import in_order, platform_for
+from meshswarm.cli.builds import buildx
+from meshswarm.cli.builds.context import dockerfile_of, pack
+from meshswarm.cli.builds.dockerfile import images_in, renamed
+from meshswarm.cli.builds.dockerignore import Ignored
+from meshswarm.cli.builds.order import in_order, platform_for
 from meshswarm.cli.project import load_stack
 from meshswarm.compose.build_specs import Build
 from meshswarm.compose.load import Loaded

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from meshswarm.agent.builds.client_engine import ClientEngine
 from meshswarm.agent.builds.engine_build import EngineBuild
-from meshswarm.cli.build.context import pack
+from meshswarm.cli.builds.context import pack
 from meshswarm.cli.project import load_stack
 from meshswarm.errors import MeshswarmError
 from tests.support.build_projects import write

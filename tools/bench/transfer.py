@@ -84,9 +84,7 @@ def images(shop: Shop, source: Engine, megabytes: int, runs: int) -> None:
             for engine in (source, *targets):
                 engine.docker("rmi", "whole", "change")
     for case, compared in (("whole", "push"), ("change", "receiving")):
-        medians = {
-            way: statistics.median(lasted[case, way]) for way in (*WAYS, "receiving")
-        }
+        medians = {way: statistics.median(lasted[case, way]) for way in (*WAYS, "receiving")}
         figures = {f"{way}_s": round(seconds, 2) for way, seconds in medians.items()}
         ratio = round(medians[compared] / medians["pipe"], 2)
         emit("transfer", case, megabytes=megabytes, **figures, ratio=ratio, runs=runs)

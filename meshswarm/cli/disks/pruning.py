@@ -13,7 +13,7 @@ from meshswarm.cli.messages import count, listed, say
 from meshswarm.cli.options import Options
 from meshswarm.cli.output import cells, plain_table, show
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.disk_needs import TABLES, Needs
@@ -73,8 +73,6 @@ async def find(client: Client, scope: Scope) -> tuple[list[Finding], Survey]:
             return
         try:
             cache = await _tidy(client, node, dry_run=True)
-        except NotFound:  # the node keeps no layers
-            return
         except Denied:
             raise
         except MeshswarmError as error:

@@ -55,11 +55,15 @@ def push(
     """
     from functools import partial
 
+    from meshswarm.agent.builds.client_engine import use_docker_context
     from meshswarm.cli.connection import ask
     from meshswarm.cli.image.push import push_from_node, push_image
     from meshswarm.cli.image.scope import scope_of
     from meshswarm.errors import Invalid
     from meshswarm.store.view import Table
+
+    if source is None:
+        use_docker_context()
 
     async def work(client: "Client") -> None:
         view = await client.read(Table.NODES, Table.MEMBERS)

@@ -1,0 +1,51 @@
+"""Decide which images a deploy builds, and tell the user what happens to the others."""
+
+from meshswarm.cli.builds.context import dockerfile_of
+from meshswarm.cli.builds.order import in_order
+from meshswarm.cli.messages import listed, say
+from meshswarm.client import Client
+from meshswarm.compose.build_specs import Build
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import Invalid
+from meshswarm.store.image_rows import image_named
+from meshswarm.store.view import Table, View
+
+
+def wanted_builds(view: View, loaded: Loaded, rebuild: bool | None) -> list[Build]:
+    """Return all builds if `rebuild` is true, none if false, and else those that are needed.
+
+    :raises Invalid: if nothing may be built, and a service has no other source of its image.
+    """
+    wanted, kept, pulled = [], [], []
+    for build in loaded.builds:
+        is_there = image_named(view, build.image, loaded.spec.name) is not None
+        is_missing = not is_there and not build.is_named
+        if "@" in build.image:
+            say(f"note: {build.service} is not built, since its `image` names a digest")
+        elif rebuild or (rebuild is None and (build.is_always or is_missing)):
+            wanted.append(build)
+        elif is_missing:
+            raise Invalid(
+                f"the cluster has no image {build.image} for {build.service}",
+                where=build.where,
+                hint=f"deploy with --build, or run `meshswarm image push {build.image}`",
+            )
+        elif is_there:
+            kept.append(build.service)
+        else:
+            pulled.append(build.service)
+    for names, source in ((kept, "the cluster"), (pulled, "the nodes or a registry")):
+        if names and rebuild is None:
+            say(f"note: without --build, the images for {listed(names)} come from {source}")
+    return wanted
+
+
+async def foretell_builds(client: Client, loaded: Loaded, rebuild: bool | None) -> None:
+    """Print which images a deploy would build, after checking their Dockerfiles and their order."""
+    if not loaded.builds:
+        return
+    wanted = wanted_builds(await client.read(Table.IMAGES), loaded, rebuild)
+    for build in in_order(wanted, loaded.builds, dockerfile_of):
+        say(f"would build {listed(build.recipe.names)}")
+    if wanted:
+        say("note: a build that changes an image replaces its tasks, which is not shown here")
