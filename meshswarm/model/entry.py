@@ -15,6 +15,9 @@ to no stack."""
 CHALLENGE_PORT = 4754
 """The port on which an agent answers the challenges that the entry's container passes on."""
 
+SEALED_ACCOUNT, SEALED_CERTIFICATE = "entry/account", "entry/certificate/"
+"""The name to which the account's sealed key is bound; the prefix of those of certificates."""
+
 STATUS, KEYS = "entry.status", "entry.keys"
 """The call for a node's `EntryStatus`; an agent's call for certificates with their keys."""
 

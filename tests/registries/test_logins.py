@@ -153,11 +153,12 @@ async def test_a_worker_resolves_with_the_login_if_no_manager_has_an_engine():
     assert "b" in await manager.receivers(RESOLVE)
 
 
-async def test_a_secret_with_the_name_of_a_login_is_not_opened():
+@pytest.mark.parametrize("name", [sealed_name(HOST), "entry/account", "entry/certificate/a.test"])
+async def test_a_secret_with_the_name_of_a_login_or_private_key_is_not_opened(name):
     manager = Manager()
-    await manager.propose(await manager.sealed(sealed_name(HOST), b"sesame"))
+    await manager.propose(await manager.sealed(name, b"sesame"))
     with pytest.raises(Invalid, match="reserved"):
-        manager.vault.opened(manager.view.secrets[sealed_name(HOST)])
+        manager.vault.opened(manager.view.secrets[name])
 
 
 async def test_only_deployers_of_all_stacks_change_logins():

@@ -22,6 +22,8 @@ from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.entry import (
     ENTRY,
     KEYS,
+    SEALED_ACCOUNT,
+    SEALED_CERTIFICATE,
     AcmeAccount,
     Certificate,
     EntrySettings,
@@ -38,9 +40,6 @@ log = logging.getLogger("meshswarm.certificates")
 
 LOOK_S = 1.0
 AFTER_ERROR_S = 5.0
-
-_ACCOUNT = "entry/account"
-"""The name to which the account's sealed key is bound."""
 
 
 class CertificateKeeper:
@@ -84,7 +83,7 @@ class CertificateKeeper:
         if row is not None and entry.account is None:
             await self._make_account(row)
         elif row is not None and entry.account is not None:
-            key = self._opened(_ACCOUNT, entry.account.key)
+            key = self._opened(SEALED_ACCOUNT, entry.account.key)
             # Any entry may get the challenge, so all should have the account by then.
             await self._routes.confirm(entry.version, everywhere=True)
             await self._proposals.propose(PutCertificate(certificate=orders.begun(row, _now_ms())))
@@ -103,7 +102,9 @@ class CertificateKeeper:
             row = orders.failed(needing, made.error, _now_ms())
             await self._proposals.propose(PutCertificate(certificate=row))
             raise Unavailable(made.error)
-        account = AcmeAccount(key=await self._seal(_ACCOUNT, made.key), thumbprint=made.thumbprint)
+        account = AcmeAccount(
+            key=await self._seal(SEALED_ACCOUNT, made.key), thumbprint=made.thumbprint
+        )
         await self._proposals.propose(PutAcmeAccount(account=account))
 
     async def _save(self, order: Order, result: Result) -> None:
@@ -151,7 +152,7 @@ class CertificateKeeper:
 
 
 def _bound_to(name: str) -> str:
-    return f"entry/certificate/{name}"
+    return SEALED_CERTIFICATE + name
 
 
 def _entry_tasks(view: View) -> list[Task]:
