@@ -16,6 +16,7 @@ from meshswarm.model.registry import (
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import Reason
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.image_rows import image_named
 from meshswarm.store.versions import WITH_TRANSFERS, behind
@@ -23,6 +24,8 @@ from meshswarm.store.view import View
 
 Copies = Sequence[EngineCopy | None]
 """The image on each node that could run a service and has answered; None where it is missing."""
+
+_PULL_FAILURES = (Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED)
 
 _PHRASES = {
     Verdict.DENIED: "refuses access",
@@ -52,6 +55,19 @@ class Unresolved:
         return f"{self.reason}; each node resolves the tag itself"
 
 
+@frozen(kw_only=True)
+class Unpinned:
+    """A service that gets no first digest, since that alone would replace its tasks."""
+
+    service: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.service} has no digest, so its new tasks may run another image; "
+            f"`meshswarm service update {self.service} --pull` gives it one"
+        )
+
+
 def known_digest(view: View, spec: ServiceSpec, resolve: Resolve) -> str | None:
     """Return the digest that follows from the state, "" for no digest, or None to ask nodes."""
     task = spec.task
@@ -61,7 +77,7 @@ def known_digest(view: View, spec: ServiceSpec, resolve: Resolve) -> str | None:
     if behind(view, managers, WITH_TRANSFERS) is not None:
         return present_digest(view, spec)
     if DIGEST.fullmatch(written := task.image.partition("@")[2]):
-        return "" if _runs_unpinned(view, spec) else written
+        return "" if runs_unpinned(view, spec) else written
     if (pushed := image_named(view, task.image, spec.stack or "")) is not None:
         return pushed.digest
     present = present_digest(view, spec)
@@ -82,17 +98,22 @@ def is_of_hosts(view: View, spec: ServiceSpec, copies: Copies) -> bool:
 
 def chosen_digest(
     view: View, spec: ServiceSpec, copies: Copies, answer: RegistryAnswer
-) -> tuple[str, Unresolved | None]:
-    """Return the digest to run after the registry's answer, and the warning if one is due."""
+) -> tuple[str, Unresolved | Unpinned | None]:
+    """Return the digest to run after the registry's answer, and the warning if one is due.
+
+    If the service `runs_unpinned`, the view must have the tasks.
+    """
     held = [copy for copy in copies if copy is not None]
     if answer.verdict is Verdict.ACCEPTED:
         is_current = bool(held) and all(answer.digest in copy.digests for copy in held)
-        return "" if is_current and _runs_unpinned(view, spec) else answer.digest, None
+        if is_current and _stays_unpinned(view, spec):
+            return "", Unpinned(service=spec.name)
+        return answer.digest, None
     pulled = [(copy.created_ms, copy.digests[0]) for copy in held if copy.is_pulled]
     digest = _cluster_digest(view, spec)
     if not digest and len(pulled) < len(held):
         return "", None  # some hosts have an image of their own
-    digest = "" if _runs_unpinned(view, spec) else digest or max(pulled, default=(0, ""))[1]
+    digest = "" if _stays_unpinned(view, spec) else digest or max(pulled, default=(0, ""))[1]
     return digest, Unresolved(image=str(spec.task.image), answer=answer, fallback=digest)
 
 
@@ -134,10 +155,23 @@ def _have_same_image(one: TaskSpec, other: TaskSpec) -> bool:
     return familiar(one.image or "") == familiar(other.image or "")
 
 
-def _runs_unpinned(view: View, spec: ServiceSpec) -> bool:
+def runs_unpinned(view: View, spec: ServiceSpec) -> bool:
     """Return whether a first digest would be the only reason to replace the service's tasks."""
     present = _present_task(view, spec)
     return present is not None and is_as_asked(spec.task, present)
+
+
+def _stays_unpinned(view: View, spec: ServiceSpec) -> bool:
+    """Return whether a service without a digest is left alone.
+
+    It is not if one of its pulls has failed. Then the registry was down or a login was missing,
+    and the user deploys again to repair that. A job has no tasks that a digest would replace.
+    """
+    service = view.service_named(spec.name)
+    if service is None or not runs_unpinned(view, spec):
+        return False
+    tasks = (one for one in view.tasks_of(service.id) if one.revision == service.revision)
+    return not any(one.status.reason in _PULL_FAILURES for one in tasks)
 
 
 def _cluster_digest(view: View, spec: ServiceSpec) -> str:

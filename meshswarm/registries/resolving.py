@@ -29,7 +29,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.registries import pins
-from meshswarm.registries.pins import Copies, Unresolved
+from meshswarm.registries.pins import Copies, Unpinned, Unresolved
 from meshswarm.store.registry_rows import engine_nodes
 from meshswarm.store.view import Table, View
 
@@ -44,8 +44,8 @@ COPIES_S = 3.0
 
 async def resolve_stack(
     client: Client, stack: StackSpec, resolve: Resolve = Resolve.ALWAYS
-) -> tuple[StackSpec, list[Unresolved]]:
-    """Return the stack with digests, and the tags for which a registry named none."""
+) -> tuple[StackSpec, list[Unresolved | Unpinned]]:
+    """Return the stack with digests, and warnings about the tags and services that got none."""
     specs = [*stack.services, *(job.service for job in stack.jobs)]
     digests, warnings = await resolve_digests(client, specs, resolve)
     return pins.with_digests(stack, lambda spec: digests[spec.name]), warnings
@@ -57,8 +57,8 @@ async def resolve_digests(
     resolve: Resolve = Resolve.ALWAYS,
     *,
     is_forced: bool = False,
-) -> tuple[dict[str, str], list[Unresolved]]:
-    """Return the digests by service name, and the tags for which a registry named none.
+) -> tuple[dict[str, str], list[Unresolved | Unpinned]]:
+    """Return the digests by service name, and warnings about the tags and services that got none.
 
     A spec that has a digest keeps it. With `is_forced`, images in the engines do not count.
     """
@@ -71,6 +71,8 @@ async def resolve_digests(
     copies = {spec.name: () if is_forced else survey.copies_of(spec) for spec in left}
     left = [spec for spec in left if not pins.is_of_hosts(view, spec, copies[spec.name])]
     answers = await survey.ask_registries(left)
+    if any(pins.runs_unpinned(view, spec) for spec in left):
+        view = await client.read(*TABLES, Table.TASKS)
     warnings = []
     for spec in left:
         answer = answers[_tag(spec)]

@@ -15,9 +15,10 @@ from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.registry import MAX_QUESTIONS, EngineCopy, RegistryAnswer, Verdict
 from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Reason, TaskState
 from meshswarm.registries import resolving
 from tests.registries.engines import with_engine
-from tests.support.fake_cluster import FakeClient, cluster_of
+from tests.support.fake_cluster import FakeClient, cluster_of, with_task
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 DOWN = RegistryAnswer(Verdict.NO_ANSWER, "connection refused")
@@ -155,6 +156,28 @@ def test_an_upgrade_alone_replaces_no_task(cluster, answer, more):
     assert ("", 1) == cluster.deploy()
     cluster.answer = answer
     assert (answer.digest, 2) == cluster.deploy(f"image: 'app:1', {more}")
+
+
+@pytest.mark.parametrize("answer", [has(OLD), DOWN])
+@pytest.mark.parametrize("reason", [Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED])
+def test_the_deploy_after_a_failed_pull_gives_the_digest(cluster, capsys, reason, answer):
+    cluster.answer = RegistryAnswer(Verdict.DENIED, "no basic auth credentials")
+    assert ("", 1) == cluster.deploy()
+    cluster.answer, cluster.copies = has(OLD), {"ida": pulled(OLD), "idb": None}
+    assert ("", 1) == cluster.deploy()
+    assert "`meshswarm service update t_web --pull` gives it one" in capsys.readouterr().err
+    cluster.view = with_task(cluster.view, "t_web", 1, "b", TaskState.REJECTED, reason=reason)
+    cluster.answer = answer
+    assert (OLD, 2) == cluster.deploy()
+
+
+def test_a_job_gets_its_first_digest_with_the_next_deploy(cluster):
+    job = "jobs: {report: {image: 'app:1', triggers: {manual: true}}}"
+    cluster.answer = DOWN
+    cluster.deploy(below=job)
+    cluster.answer, cluster.copies = has(OLD), {"ida": pulled(OLD), "idb": None}
+    cluster.deploy(below=job)
+    assert OLD == cluster.view.job_named("t_report").spec.service.task.image_digest
 
 
 def test_a_deploy_names_older_workers_that_ignore_the_digest(cluster, capsys):

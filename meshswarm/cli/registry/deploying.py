@@ -14,7 +14,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.registries.logins import check_login, store_login
-from meshswarm.registries.pins import Unresolved, known_digest, pinned, present_digest
+from meshswarm.registries.pins import Unpinned, Unresolved, known_digest, pinned, present_digest
 from meshswarm.registries.resolving import TABLES, resolve_digests, resolve_stack
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
@@ -79,7 +79,7 @@ async def _newest(client: Client, spec: ServiceSpec) -> ServiceSpec:
     if task.runtime is not RuntimeKind.DOCKER or not task.image:
         raise Invalid(f"{spec.name} has no image", where="--pull")
     digests, warnings = await resolve_digests(client, [spec], is_forced=True)
-    for one in warnings:
+    for one in _unresolved(warnings):
         hint = await _hint(client, one) or "nothing was changed"
         raise _ERRORS[one.answer.verdict](one.reason, hint=hint)
     if digests[spec.name] or not is_tag(task.image):
@@ -117,11 +117,15 @@ async def take_logins(client: Client, specs: Iterable[ServiceSpec]) -> None:
             say(f"stored this host's login for {host} in the cluster")
 
 
-async def _warn(client: Client, warnings: Sequence[Unresolved]) -> None:
+async def _warn(client: Client, warnings: Sequence[Unresolved | Unpinned]) -> None:
     for warning in warnings:
         say(f"warning: {warning}")
-    for hint in sorted({await _hint(client, warning) for warning in warnings} - {""}):
+    for hint in sorted({await _hint(client, one) for one in _unresolved(warnings)} - {""}):
         say(f"hint: {hint}")
+
+
+def _unresolved(warnings: Sequence[Unresolved | Unpinned]) -> list[Unresolved]:
+    return [one for one in warnings if isinstance(one, Unresolved)]
 
 
 async def _hint(client: Client, warning: Unresolved) -> str:
