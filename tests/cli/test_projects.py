@@ -126,6 +126,13 @@ def test_what_a_deploy_removes_is_said(client, folder, capsys):
         ("., image: app", "plan", 0, "images for web come from the nodes or a registry"),
         ("., image: app", "plan --build", 0, "would build app\n"),
         ("., image: app, pull_policy: build", "plan", 0, "would build app\n"),
+        (
+            "{dockerfile_inline: FROM os}}, os: {image: os, build: .",
+            "plan",
+            0,
+            "would build os, only as the base of another\n",
+        ),
+        (".", "image push app:1", 1, "--from NODE"),
         (".", "deploy --no-build", 3, "the cluster has no image shop-web"),
         (".", "deploy --no-build --build-on n1", 2, "does not go with --no-build"),
         (".", "deploy --build-on nobody", 5, "nobody"),

@@ -112,6 +112,8 @@ def test_layers_go_along_the_chain_and_only_once(user):
     assert again.count(" 0.0 MB received") == 3
     assert "reading" not in again
     assert "name one of: ten:" in user.run("image push ten:3", 5)
+    short_id = user.engine.docker("images", "-q", "ten:2")
+    assert "needs a name" in user.run(f"image push {short_id}", 3)
 
 
 def test_a_base_that_came_by_hand_is_not_sent_and_outlives_image_rm(user):

@@ -45,7 +45,9 @@ async def foretell_builds(client: Client, loaded: Loaded, rebuild: bool | None) 
     if not loaded.builds:
         return
     wanted = wanted_builds(await client.read(Table.IMAGES), loaded, rebuild)
+    images = {build.image for build in wanted}
     for build in in_order(wanted, loaded.builds, dockerfile_of):
-        say(f"would build {listed(build.recipe.names)}")
+        purpose = ", only as the base of another" if images.isdisjoint(build.recipe.names) else ""
+        say(f"would build {listed(build.recipe.names)}{purpose}")
     if wanted:
         say("note: a build that changes an image replaces its tasks, which is not shown here")

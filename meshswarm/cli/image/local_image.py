@@ -6,8 +6,9 @@ import difflib
 from meshswarm.agent.images.saved_archive import SavedImage
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.image_engine import EngineImage, ImageEngine
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.cli.messages import say
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.image import Blob, Manifest, short
 from meshswarm.model.image_messages import PIECE_BYTES
 
@@ -30,7 +31,13 @@ class LocalImage:
 
     async def inspect(self) -> EngineImage:
         """Return the image that had the name at the first call. Raises `NotFound`."""
-        self._found = self._found or await self._calls.run(self._engine.inspect, self._name)
+        try:
+            self._found = self._found or await self._calls.run(self._engine.inspect, self._name)
+        except RuntimeFailure as error:
+            raise MeshswarmError(
+                f"cannot read {self._name} on this host: {error.message}",
+                hint="start Docker or check DOCKER_HOST; `--from NODE` uses a node's engine",
+            ) from error
         if self._found is None:
             similar = difflib.get_close_matches(
                 self._name, await self._calls.run(self._engine.names)

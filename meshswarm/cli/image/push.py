@@ -14,7 +14,7 @@ from meshswarm.cli.image.local_image import LocalImage
 from meshswarm.cli.image.scope import scope_of
 from meshswarm.cli.messages import say
 from meshswarm.client import Client
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Invalid
 from meshswarm.ids import NodeId
 from meshswarm.model.image import Image, Manifest, short
 from meshswarm.model.image_messages import EXPORT
@@ -24,6 +24,9 @@ from meshswarm.store.image_rows import KEEPERS
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.IMAGES, Table.MEMBERS)
+
+SHORT_ID = 12
+"""How many digits of an id `docker images` shows."""
 
 
 async def push_image(
@@ -46,6 +49,7 @@ async def push_image(
     scope = scope_of(client, view, stack)
     with closing(LocalImage(engine or ImageEngine(engine_host), name)) as local:
         found = await local.inspect()
+        _refuse_id(name, found.id)
         chain = _chain(view, name, found.platform, nodes)
         manifest = _pushed_before(view, found, scope) or await local.manifest()
         naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=found.id)
@@ -71,10 +75,20 @@ async def push_from_node(
     say(f"{name}: reading it from the engine of {view.nodes[node_id].name}")
     reply = await link.call(EXPORT, source or name, timeout_s=SILENCE_S)
     manifest, source_id = codec.structure(reply.body, tuple[Manifest, str], lenient=True)
+    _refuse_id(name, source_id)
     chain = {node_id: False} | _chain(view, name, manifest.platform, nodes)
     naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=source_id)
     delivery = Delivery(client, view, chain, name, None)
     return await _deliver(client, delivery, manifest, naming, wait_for_all)
+
+
+def _refuse_id(name: str, image_id: str) -> None:
+    """Refuse an id, which engines accept in place of a name. A short name may look like one."""
+    if len(name) >= SHORT_ID and image_id.startswith(f"sha256:{name}"):
+        raise Invalid(
+            f"{name} is the id of an image, and a push needs a name",
+            hint=f"docker tag {name} app:1",
+        )
 
 
 def _chain(

@@ -123,11 +123,12 @@ def ls(
 
     Example: `meshswarm registry ls`
     """
+    from meshswarm.cli.messages import now_ms
     from meshswarm.cli.registry.rows import logins
     from meshswarm.store.view import Table
 
     async def make(_: "Client", view: "View") -> "Listing":
-        return logins(view)
+        return logins(view, now_ms())
 
     tables = (Table.REGISTRY_LOGINS,)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
