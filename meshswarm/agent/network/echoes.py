@@ -66,6 +66,7 @@ def about_silence(outlook: Outlook) -> Iterator[str]:
         if names:
             yield (
                 f"it gets no answer from {', '.join(names[:MOST_NAMED])}{more} on UDP {port}: open "
-                f"the port on both sides (`ufw allow {port}/udp`, or `firewall-cmd --add-port="
-                f"{port}/udp`). Behind NAT, forward the port and set `network.address`"
+                f"the port on both sides (`ufw allow {port}/udp`, or `firewall-cmd --permanent "
+                f"--add-port={port}/udp && firewall-cmd --reload`). Behind NAT, forward the port "
+                "and set `network.address`"
             )
