@@ -134,12 +134,20 @@ def return_commands(pool: str, peers: Collection[int], ruled: Collection[int]) -
             yield f"rule add pref {BY_MARK} fwmark {mark} lookup {mark}"
 
 
-def tunnel_peers(outlook: Outlook) -> str:
-    """Return the peers of the node's WireGuard device, in the format of `wg setconf`."""
-    return "".join(
-        f"[Peer]\nPublicKey = {peer.wire.public_key}\n"
-        f"AllowedIPs = {tunnel_address(outlook.me.wire.pool, peer.number)}/32\n"
-        f"Endpoint = {peer.wire.address}:{TUNNEL_PORT}\nPersistentKeepalive = {KEEPALIVE_S}\n"
-        for peer in outlook.peers.values()
-        if outlook.is_encrypted(peer)
-    )
+def tunnel_peers(outlook: Outlook, located: Collection[str] = ()) -> str:
+    """Return the peers of the node's WireGuard device, in the format of `wg syncconf`.
+
+    `located` has the keys of the peers for which the device has an endpoint. These keep it while
+    they answer: a peer behind NAT is reached only at the address from which it last sent.
+    """
+    lines = []
+    for peer in filter(outlook.is_encrypted, outlook.peers.values()):
+        lines += [
+            "[Peer]",
+            f"PublicKey = {peer.wire.public_key}",
+            f"AllowedIPs = {tunnel_address(outlook.me.wire.pool, peer.number)}/32",
+            f"PersistentKeepalive = {KEEPALIVE_S}",
+        ]
+        if peer.wire.public_key not in located or peer.id in outlook.silent:
+            lines.append(f"Endpoint = {peer.wire.address}:{TUNNEL_PORT}")
+    return "".join(f"{line}\n" for line in lines)

@@ -49,7 +49,7 @@ class Links:
                 # The engine may have removed the bridge just now.
                 if present().get(device.bridge) == there.get(device.bridge):
                     failures.append(error)
-        routed = (outlook.me, outlook.peers)
+        routed = (outlook.me, outlook.peers, outlook.silent)
         if routed != self._routed or WIRE not in there:
             _route(outlook)
             self._keep_tunnel(outlook, exists=self._tunnel in there)
@@ -75,7 +75,7 @@ class Links:
             programs.batch("ip", [f"link del {name}"] if exists else [])
             return
         programs.batch("ip", [] if exists else [f"link add {name} type wireguard"])
-        peers = devices.tunnel_peers(outlook)
+        peers = devices.tunnel_peers(outlook, _located(name))
         if peers != self._tunnelled or not exists:
             key = self._key_file.read_text().strip()
             own = f"[Interface]\nPrivateKey = {key}\nListenPort = {devices.TUNNEL_PORT}\n"
@@ -98,6 +98,12 @@ def _entries_of(device: Vxlan) -> frozenset[devices.Entry]:
     rows = programs.listed("bridge", "fdb", "show", "dev", device.name)
     ours = (row for row in rows if "dst" in row or row.get("state") == "static")
     return frozenset((row["mac"], row.get("dst", "")) for row in ours)
+
+
+def _located(tunnel: str) -> set[str]:
+    """Return the keys of the peers for which a WireGuard device has an endpoint."""
+    rows = (line.split() for line in programs.run("wg", "show", tunnel, "endpoints").splitlines())
+    return {row[0] for row in rows if row[-1] != "(none)"}
 
 
 def _route(outlook: Outlook) -> None:
