@@ -45,7 +45,7 @@ def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
     }
     found: list[Ingress] = []
     for key, service_ids in _publishers(outlook).items():
-        service_id = min(service_ids, key=lambda one: _rank(outlook, one))
+        service_id = min(service_ids, key=lambda one: _rank(outlook, key, one))
         holder = holders.get(key)
         is_own_port = shares_host and key[0] in outlook.routes.services[service_id].own_ports
         if holder in (None, service_id) and not is_own_port:
@@ -65,10 +65,17 @@ def _publishers(outlook: Outlook) -> Mapping[PortKey, set[ServiceId]]:
     return found
 
 
-def _rank(outlook: Outlook, service_id: ServiceId) -> tuple[bool, bool, int, str]:
-    """Order services with the same port: one with a task here, one with any task, the oldest."""
+def _rank(outlook: Outlook, key: PortKey, service_id: ServiceId) -> tuple[bool, bool, int, str]:
+    """Order services with the same port: one with a task here, one with any task, the oldest.
+
+    During a rollout that adds or removes the port, only the tasks that have it count.
+    """
     service = outlook.routes.services[service_id]
-    tasks = [t for t in outlook.endpoints.get(service_id, ()) if t.standing is not Standing.LOST]
+    tasks = [
+        one
+        for one in outlook.endpoints.get(service_id, ())
+        if one.standing is not Standing.LOST and key in one.ingress_ports
+    ]
     is_here = any(one.node_id == outlook.me.id for one in tasks)
     return not is_here, not tasks, service.created_at_ms, service.name
 

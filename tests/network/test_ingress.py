@@ -42,6 +42,15 @@ def test_of_two_services_with_one_port_the_nodes_own_wins_and_else_the_older():
     assert "shop_old" == only(task(1, 3), task(2, 2, of="old"), services=both).service
 
 
+def test_tasks_of_a_revision_without_the_port_do_not_take_it_from_another_service():
+    both = [service("web", created_at_ms=2), service("old", created_at_ms=1)]
+    without, with_port = task(2, 1, of="old", ports=()), task(3, 3, of="old")
+    beside = only(task(1, 1), without, with_port, services=both)
+    assert ("shop_web", (("10.208.22.1", 80),)) == (beside.service, beside.targets)
+    far = only(task(1, 2), without, services=both)
+    assert ("shop_web", (N2,)) == (far.service, far.targets)
+
+
 def test_a_host_port_of_another_service_is_left_alone_before_its_task_runs():
     own = task(1, 1, Standing.WAITING, "other", ports=(evolve(HTTP, is_ingress=False),), **HELD)
     assert () == ingresses_of(outlook(own, task(2, 2)))
