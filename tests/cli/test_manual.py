@@ -202,9 +202,11 @@ def test_an_unknown_topic_names_the_closest(
 
 
 @pytest.mark.slow
-def test_the_wheel_holds_every_page(tmp_path: Path) -> None:
+def test_the_wheel_holds_every_page_and_example(tmp_path: Path) -> None:
     build = [sys.executable, "-m", "hatchling", "build", "--target=wheel", "--directory"]
     subprocess.run([*build, str(tmp_path)], cwd=ROOT, check=True, capture_output=True)
     (wheel,) = tmp_path.glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
     assert [] == [topic for topic in PAGES if f"meshswarm/docs/{topic}.md" not in names]
+    examples = {Path(name).name for name in names if name.startswith("meshswarm/examples/")}
+    assert {"node.toml", "meshswarm.service", "compose.yml"} <= examples
