@@ -10,6 +10,7 @@ from attrs import frozen
 
 from meshswarm.errors import (
     NO_QUORUM,
+    NOTHING_CHANGED,
     Denied,
     KeyRefused,
     Locked,
@@ -142,7 +143,7 @@ class Attempts:
                 hint=UNLOCK,
             )
         is_unknown = self._may_have_been_done and not repeatable
-        end = "whether it was carried out is unknown" if is_unknown else "nothing was changed"
+        end = "whether it was carried out is unknown" if is_unknown else NOTHING_CHANGED
         waited_s = max(self._patience.limit_s, round(self._now() - self._began))
         return (OutcomeUnknown if is_unknown else Unavailable)(
             f"no manager could answer within {waited_s:g} s; {end}",

@@ -29,6 +29,9 @@ NO_QUORUM = (
 )
 """The hint of errors that a cluster without a quorum causes."""
 
+NOTHING_CHANGED = "nothing was changed"
+"""The end of the message about a request that no manager has carried out."""
+
 
 class MeshswarmError(Exception):
     """An error that this program reports to its user. Each subclass says who must act.

@@ -17,7 +17,7 @@ from meshswarm.cli.network_warnings import (
 )
 from meshswarm.cli.options import Options
 from meshswarm.cli.output import show
-from meshswarm.cli.progress import TABLES, wait
+from meshswarm.cli.progress import TABLES, change_accepted, wait
 from meshswarm.cli.rows import effects
 from meshswarm.cli.task_warnings import warn_of_running, warn_of_volumes
 from meshswarm.cli.volume_changes import refuse_changed_volumes
@@ -38,6 +38,8 @@ ANY = Goal()
 
 MAX_WARNINGS = 3
 """The number of printed warnings of each kind about networks."""
+
+_SAME_PORT = "pairs of services use the same port"
 
 Make = Callable[[View], Command | None]
 """Makes a command from the present view, or None if there is nothing to do."""
@@ -86,6 +88,8 @@ async def _carry_out(
     done = [effect for command in wanted for effect in (await client.propose(command)).effects]
     show(options, effects(done))
     warn_of_volumes(view, _services(view, wanted))
+    present = [service.spec for service in view.services.values()]
+    of_ports = warn_of_ports(view, _services(view, wanted), present)
     if detach:
         return
     moves = goal.empty or goal.moved
@@ -96,11 +100,27 @@ async def _carry_out(
         specs={**goal.specs, **_specs(view, wanted)},
     )
     await wait(client, options, goal, timeout_s)
-    after = await client.read(*TABLES)
+    with change_accepted():
+        after = await client.read(*TABLES)
     services = (after.service_named(name) for name in goal.whole)
     for stack in sorted({row.spec.stack for row in services if row and row.spec.stack}):
-        warn_of_names(after, stack, known=_known_warnings(view, stack))
+        warn_of_names(after, stack, known=[*of_ports, *_known_warnings(view, stack)])
     warn_of_running(after, goal.whole)
+
+
+def warn_of_ports(
+    view: View, specs: Sequence[ServiceSpec], present: Sequence[ServiceSpec] = ()
+) -> list[str]:
+    """Warn of these services' ports, unless their `present` specs have the same fault.
+
+    Call this before a wait: a rollout can take a port from a service that runs. Return the
+    warnings.
+    """
+    names = {spec.name for spec in specs}
+    known = port_warnings(view, (spec for spec in present if spec.name in names))
+    found = [one for one in port_warnings(view, specs) if one not in known]
+    _warn(found, _SAME_PORT)
+    return found
 
 
 def warn_of_names(view: View, stack: str, known: Sequence[str] = ()) -> None:
@@ -109,7 +129,7 @@ def warn_of_names(view: View, stack: str, known: Sequence[str] = ()) -> None:
     of_nodes = [one for one in node_warnings(view, specs) if one not in known]
     _warn(of_nodes, "problems of nodes are in `meshswarm node ls`")
     of_ports = [one for one in port_warnings(view, specs) if one not in known]
-    _warn(of_ports, "pairs of services use the same port")
+    _warn(of_ports, _SAME_PORT)
     found = [warning for warning in far_apart(view, stack) if warning not in known]
     pairs = [pair for pair in pairs_apart(view, stack) if pair.text in found]
     if len(pairs) > 1:

@@ -198,6 +198,7 @@ async def put_stack(
     """
     from meshswarm.cli.carry_out import warn_of_names
     from meshswarm.cli.output import show
+    from meshswarm.cli.progress import change_accepted
     from meshswarm.cli.registry.deploying import resolved_stack, tell_of_digests
     from meshswarm.cli.rows import effects
     from meshswarm.cli.stack_changes import replica_changes
@@ -234,7 +235,8 @@ async def put_stack(
     unchanged = {name for name, effect in outcome.effects if effect == "unchanged"}
     await try_again(client, unchanged & {service.name for service in spec.services})
     if detach:
-        warn_of_names(await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS), spec.name)
+        with change_accepted():
+            warn_of_names(await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS), spec.name)
         say(f"stack {spec.name} accepted; `meshswarm stack ps {spec.name}` shows its progress")
         return
     goal = Goal(
@@ -243,7 +245,8 @@ async def put_stack(
         specs={service.name: service.task for service in spec.services},
         is_step=True,
     )
-    await _await_stack(client, options, loaded, spec, goal, timeout_s)
+    with change_accepted():
+        await _await_stack(client, options, loaded, spec, goal, timeout_s)
 
 
 async def _await_stack(
@@ -255,19 +258,23 @@ async def _await_stack(
     timeout_s: float,
 ) -> None:
     """Wait until the stack runs and its routes are in force, and print how the deploy ended."""
-    from meshswarm.cli.carry_out import warn_of_names
+    from meshswarm.cli.carry_out import warn_of_names, warn_of_ports
     from meshswarm.cli.entry.deploying import confirm_routes
     from meshswarm.cli.progress import TABLES, wait
     from meshswarm.cli.task_warnings import warn_of_running
+    from meshswarm.store.view import Table
 
+    known: list[str] = []
+    if any(service.task.ports for service in spec.services):
+        known = warn_of_ports(await client.read(Table.SERVICES), spec.services)
     try:
         await wait(client, options, goal, timeout_s)
     except MeshswarmError:
-        warn_of_names(await client.read(*TABLES), spec.name)  # this may be the cause
+        warn_of_names(await client.read(*TABLES), spec.name, known)  # this may be the cause
         raise
     view = await client.read(*TABLES)
     _tell_end(view, spec, loaded.without_replicas)
-    warn_of_names(view, spec.name)
+    warn_of_names(view, spec.name, known)
     warn_of_running(view, [service.name for service in spec.services])
     await confirm_routes(client, view, spec)
 

@@ -25,7 +25,7 @@ from meshswarm.cli.wait_state import (
     slot_name,
 )
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, MeshswarmError, WaitTimedOut
+from meshswarm.errors import NOTHING_CHANGED, Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.store.view import Table, View
 
 Report = Callable[[tuple[SlotProgress, ...]], None]
@@ -60,7 +60,7 @@ async def wait(client: Client, options: Options, goal: Goal, timeout_s: float) -
     ended: MeshswarmError | None = None
     try:
         async with asyncio.timeout(timeout_s):
-            with reporting(options) as report:
+            with change_accepted(), reporting(options) as report:
                 async with latest_of(views(client)) as latest:
                     while ended is None:
                         view = await latest.next()
@@ -73,6 +73,17 @@ async def wait(client: Client, options: Options, goal: Goal, timeout_s: float) -
     except TimeoutError:
         ended = _failed(WaitTimedOut, slots, f"after {timeout_s:g} s")
     raise ended
+
+
+@contextmanager
+def change_accepted() -> Iterator[None]:
+    """Keep a read that fails after an accepted change from saying that nothing was changed."""
+    try:
+        yield
+    except Unavailable as error:
+        accepted = "the change was accepted before, and the cluster completes it"
+        error.message = error.message.replace(NOTHING_CHANGED, accepted)
+        raise
 
 
 async def _ending(client: Client, view: View, goal: Goal) -> MeshswarmError | None:

@@ -251,6 +251,24 @@ def test_without_a_quorum_each_manager_is_named(client: FakeClient, capsys: Capt
     ]
 
 
+@pytest.mark.parametrize(
+    "words",
+    [["stack", "rm", "shop"], ["service", "scale", "shop_web=5"], ["deploy", "--name", "blog"]],
+)
+def test_a_cluster_that_is_lost_during_the_wait_has_accepted_the_change(
+    client: FakeClient, compose: Path, capsys: Capture, words: list[str]
+) -> None:
+    def lose(_: View) -> View:
+        raise Unavailable("no manager could answer within 10 s; nothing was changed")
+
+    client.on_change = lose
+    assert main([*words, *([str(compose)] if "deploy" in words else [])], client.connect) == 7
+    assert capsys.readouterr().err.splitlines()[-1] == (
+        "error: no manager could answer within 10 s; "
+        "the change was accepted before, and the cluster completes it"
+    )
+
+
 def test_interrupting_a_wait_says_that_the_deploy_goes_on(
     client: FakeClient, compose: Path, capsys: Capture
 ) -> None:

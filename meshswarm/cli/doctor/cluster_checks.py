@@ -12,7 +12,7 @@ from meshswarm.cli.doctor.engine_checks import is_too_old, too_old
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.cli.doctor.host_facts import HostTools
-from meshswarm.cli.doctor.overlay_checks import check_overlay
+from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
 from meshswarm.cli.messages import count
 from meshswarm.errors import KeyRefused
 from meshswarm.model.node import Node, NodeState
@@ -48,6 +48,7 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield from check_nodes(facts.nodes, facts.start)
         yield from check_engines(facts.nodes, facts.hosts)
         yield from check_overlay(facts.nodes, facts.networks)
+        yield from check_published_ports(facts.services)
     yield from check_room(facts)
 
 

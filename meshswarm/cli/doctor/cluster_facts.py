@@ -7,6 +7,7 @@ from attrs import Factory, frozen
 from meshswarm.answers import Answer
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.service import Service
 
 
 @frozen(kw_only=True)
@@ -50,3 +51,4 @@ class ClusterFacts:
     """The facts that agents reported, by the name of the node."""
     networks: tuple[Network, ...] = ()
     """The networks that span hosts."""
+    services: tuple[Service, ...] = ()

@@ -38,6 +38,7 @@ async def gather_cluster(client: "Client") -> ClusterFacts:
         nodes=nodes,
         hosts=await _hosts(client, nodes or ()),
         networks=() if view is None else tuple(view.networks.values()),
+        services=() if view is None else tuple(view.services.values()),
     )
 
 
@@ -48,10 +49,10 @@ def _newest(answers: tuple[Answer, Answer]) -> Answer:
 
 
 async def _read(client: "Client") -> View | None:
-    """Return the nodes and networks, or None if no leader answers."""
+    """Return the nodes, networks and services, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            return await client.read(Table.NODES, Table.NETWORKS)
+            return await client.read(Table.NODES, Table.NETWORKS, Table.SERVICES)
     except (MeshswarmError, TimeoutError):
         return None
 

@@ -1,12 +1,14 @@
-"""Judge the overlay between the nodes. Pure."""
+"""Judge the overlay between the nodes, and the ports that services publish. Pure."""
 
 from collections.abc import Iterator, Sequence
 
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.messages import count
+from meshswarm.cli.network_warnings import port_warnings
 from meshswarm.cli.overlay_status import Overlay
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.service import Service
 from meshswarm.store.view import View, build_view
 
 MANUAL = "meshswarm help networks"
@@ -22,3 +24,10 @@ def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterato
     if overlay.wired and not troubles:
         joined = count(len(overlay.wired), "node")
         yield ok("overlay", f"the overlay has {joined}; its traffic is {overlay.transport.value}")
+
+
+def check_published_ports(services: Sequence[Service]) -> Iterator[Finding]:
+    """Yield a warning for each published port that does not lead to its service on every node."""
+    view = build_view(View(), services=services)
+    for said in port_warnings(view, (service.spec for service in view.sorted_services())):
+        yield warning("ports", said, hint=MANUAL)
