@@ -13,13 +13,14 @@ from attrs import evolve, frozen
 from meshswarm.cli.output import Row
 from meshswarm.cli.rows import instant, is_restarting, node_name
 from meshswarm.cli.transfer_events import transfer_events
+from meshswarm.control.lost_tasks import why_lost
 from meshswarm.control.node_events import FORGOT, LEADER
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
-from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.store.view import View
@@ -162,11 +163,19 @@ def _task(view: View, task: Task, event: str, at_ms: int, *, why: bool = False) 
         event=event,
         node=node,
         reason=task.status.reason.value if why else "",
-        message=task.status.message if why else "",
+        message=_message(task, node) if why else "",
         id=task.id,
         service=task.service_name,
         stack=task.stack,
     )
+
+
+def _message(task: Task, node: str | None) -> str:
+    """Return the task's message. A returned node's report has replaced the cause of the loss."""
+    if task.status.reason is Reason.NODE_RETURNED and task.status.state is TaskState.LOST and node:
+        report = f"; back again, {node} reported: {task.status.message}"
+        return why_lost(task, node) + (report if task.status.message else "")
+    return task.status.message
 
 
 def _task_past(view: View, task: Task) -> Iterator[Event]:

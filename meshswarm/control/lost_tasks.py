@@ -52,12 +52,14 @@ def give_up_tasks(
                 return
             must_go = places.must_go(task)
             if must_go or places.may_replace(task):
-                lost = (
-                    ", and its unnamed volumes with it" if task.status.has_unnamed_volumes else ""
-                )
-                message = f"node {node.name} is down{lost}"
-                whatif.do(LoseTask(task_id=task.id, message=message))
+                whatif.do(LoseTask(task_id=task.id, message=why_lost(task, node.name)))
                 whatif.replaced |= set() if must_go else {task.id}
+
+
+def why_lost(task: Task, node_name: str) -> str:
+    """Return the message of a task that is given up with its node."""
+    volumes = ", and its unnamed volumes with it" if task.status.has_unnamed_volumes else ""
+    return f"node {node_name} is down{volumes}"
 
 
 def revisit_replaced(whatif: PassState) -> None:

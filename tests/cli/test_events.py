@@ -20,6 +20,7 @@ from meshswarm.store.commands import (
     Batch,
     Command,
     ForgetTask,
+    LoseTask,
     PutConfig,
     PutService,
     RemoveService,
@@ -127,6 +128,23 @@ def test_a_node_that_came_back_was_down_all_the_same() -> None:
 
 
 # --- the feed -------------------------------------------------------------------------------------
+
+
+def test_a_task_and_its_unnamed_volumes_were_lost_though_their_node_came_back() -> None:
+    view = shop()
+    [task] = [one for one in view.tasks.values() if one.is_live]
+    assert task.node_id is not None
+    runs = evolve(task.status, state=TaskState.RUNNING, has_unnamed_volumes=True)
+    ended = evolve(runs, state=TaskState.FAILED, message="it was stopped")
+    first, last = (
+        ReportTasks(node_id=task.node_id, reports=(TaskReport(task_id=task.id, status=one),))
+        for one in (runs, ended)
+    )
+    view = then(view, first, LoseTask(task_id=task.id, message="overwritten"), last)
+    assert [
+        "lost on n2: node n2 is down, and its unnamed volumes with it; "
+        "back again, n2 reported: it was stopped"
+    ] == [one.words for one in past(view) if one.event == "lost"]
 
 
 def test_nothing_happened_between_a_view_and_itself() -> None:
