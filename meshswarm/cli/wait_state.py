@@ -21,6 +21,7 @@ from meshswarm.control.rollout_turns import began_ms, standing_of
 from meshswarm.control.slot_steps import belongs_on, slots_wanted
 from meshswarm.control.slots import Slot, slots_of
 from meshswarm.control.volumes import held_by
+from meshswarm.control.why import while_silent
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
@@ -344,6 +345,13 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
         task=newest,
         since_ms=began_ms(newest, now_ms) if newest.status.state is TaskState.RUNNING else 0,
     )
+    node = view.nodes.get(newest.node_id) if newest.is_live and newest.node_id else None
+    if node is not None and node.state is NodeState.DOWN:
+        # The task's last report says nothing about the present.
+        why = while_silent(view, node, newest, now_ms)
+        return evolve(
+            found, state="waiting", why=why, is_done=False, is_watched=False, is_passing=False
+        )
     if found.is_done or not is_current:
         return found
     if live is None and (beside := next_beside(view, service, slot)) and beside.against:

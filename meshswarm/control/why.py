@@ -205,7 +205,7 @@ def _now(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason,
     if task is None:
         return _nothing_lives(view, service, slot)
     if (node := _silent_node(view, task)) is not None:
-        return Reason.NODE_DOWN, _while_silent(view, node, task, now_ms)
+        return Reason.NODE_DOWN, while_silent(view, node, task, now_ms)
     if task.node_id is not None and task.desired is DesiredState.READY:
         if slot.stopping:
             return Reason.WAITS_FOR_PREDECESSOR, f"waits until {slot.stopping[-1].name} has stopped"
@@ -224,7 +224,7 @@ def _now(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason,
     return task.status.reason, task.status.message
 
 
-def _while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
+def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     """Return the future of a task on a silent node, in a sentence."""
     if node.restart_ms and node.state is NodeState.SUSPECT:
         return f"its node is restarting, {node.message}"

@@ -11,6 +11,7 @@ from meshswarm.cli.main import main
 from meshswarm.cli.wait_endings import ending
 from meshswarm.cli.wait_state import Goal, is_reached, progress
 from meshswarm.errors import Conflict, MeshswarmError, RolledBack
+from meshswarm.model.node import NodeState
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import FailureAction, RolloutPhase, UpdateOrder, UpdatePolicy
@@ -28,6 +29,7 @@ from meshswarm.store.commands import (
     RestartService,
     ResumeRollout,
     RollBackService,
+    SetNodeState,
 )
 from meshswarm.store.view import View
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, then
@@ -352,6 +354,18 @@ def test_a_wait_for_a_slot_that_cannot_have_its_turn_says_so_at_once() -> None:
         "its limit on a node; start-first needs room for one extra task; "
         f"`meshswarm service update {WEB} --order stop-first` needs none",
     ]
+
+
+def test_a_task_on_a_node_that_is_down_does_not_end_a_wait() -> None:
+    view, goal = shop(), Goal(whole=frozenset({WEB}))
+    view = until(view, lambda v: is_reached(progress(v, goal)))
+    node_id = view.find_node("n2").id
+    view = then(view, SetNodeState(node_id=node_id, state=NodeState.DOWN, message="silent"))
+    assert [f"{WEB}.2 waiting on n2: its node is down: silent"] == [
+        str(slot) for slot in progress(view, goal) if not slot.is_done
+    ]
+    view = then(view, SetNodeState(node_id=node_id, state=NodeState.READY, message=""))
+    assert is_reached(progress(view, goal))
 
 
 def test_a_wait_for_what_somebody_else_has_replaced_ends() -> None:
