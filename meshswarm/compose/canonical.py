@@ -15,6 +15,7 @@ from meshswarm.compose.assembly import Read
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.compose.cursor import Session
 from meshswarm.compose.diagnostics import NotRunnable
+from meshswarm.compose.mounts import is_bound_path
 from meshswarm.compose.resolved_attributes import BUILD, HOOK, OBJECT, SERVICE, context, volume
 
 Plain = Any
@@ -123,6 +124,9 @@ class _Resolver:
         found = {"name": name, **found}
         if kind == "networks":
             found.setdefault("ipam", {})
+        options = found.get("driver_opts", {})
+        if kind == "volumes" and is_bound_path(found.get("driver"), options):
+            options["device"] = values.absolute(place, options["device"], self._home)
         if "file" in found:
             found["file"] = values.absolute(place, found["file"], self._home)
         return {k: v for k, v in found.items() if k == "x-meshswarm" or not k.startswith("x-")}
@@ -208,6 +212,8 @@ class _Resolver:
             return self._with_paths(key, node)
         if key == "environment":
             return self._environment(value)
+        if key == "models" and isinstance(value, list):
+            return dict.fromkeys(value)
         if key.startswith("x-"):
             return values.unchanged(value)
         shape = SERVICE.get(key)

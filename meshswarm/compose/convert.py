@@ -29,6 +29,7 @@ from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.files import Content, Definitions, definitions, reload_of, uses_of
 from meshswarm.compose.health import probes_of, silence_of
 from meshswarm.compose.http import with_route
+from meshswarm.compose.mounts import driver_options
 from meshswarm.compose.placements import devices_of, placement_of
 from meshswarm.compose.value_types import EnvironmentFile
 from meshswarm.model.file import FileKind
@@ -128,7 +129,10 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
     """Return the spec of a service, or of each run of a job."""
     name = f"{stack.name}_{key}"
     if len(name) > MAX_NAME:
-        section.cursor.cannot_run(f"`{name:.100}` is longer than {MAX_NAME} characters; shorten it")
+        section.cursor.cannot_run(
+            f"`{name:.100}` is longer than {MAX_NAME} characters; "
+            "shorten the name of the service, or that of the stack with -p NAME"
+        )
     nothing = Section(cursor=section.cursor, values={}, places={})
     own: Section | None = section.get("x-meshswarm")
     holder = own if is_job else section
@@ -272,7 +276,7 @@ def _for_docker(stack: _Stack, section: Section, task: TaskSpec) -> TaskSpec:
         if "build" in section.places:
             image = image_builds.image_of(section, stack.name)
             task = evolve(task, image=image, pull_policy=image_builds.POLICY)
-        else:
+        elif "provider" not in (section.cursor.entries() or {}):  # which has its own refusal
             image_builds.report_missing(section)
     if "image" in section.values and task.image and task.image.split() != [task.image]:
         section.at("image").cannot_run("is empty, or holds a blank")
@@ -373,7 +377,7 @@ def _mount(stack: _Stack, mount: Mount, place: Cursor) -> Mount:
         mount,
         source=volume.get("name", mount.source if is_external else f"{stack.name}_{mount.source}"),
         driver=volume.get("driver"),
-        driver_options=volume.get("driver_opts", {}),
+        driver_options=driver_options(volume),
         labels=volume.get("labels", {}),
         external=is_external,
     )

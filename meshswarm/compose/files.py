@@ -123,7 +123,9 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
         name = defined.get("name", key if is_external else f"{stack}_{key}")
         names[key] = name
         if not NAME.fullmatch(name):
-            defined.cursor.cannot_run(f"`{name:.100}` is longer than 64 characters; shorten it")
+            defined.cursor.cannot_run(
+                f"`{name:.100}` is longer than 64 characters; give it a shorter `name`"
+            )
         given = [source for source in _SOURCES if source in defined.places]
         if is_external:
             for other in (*given, *(k for k in ("labels",) if k in defined.places)):
@@ -184,7 +186,9 @@ def _content(defined: Section, source: str, read: Read) -> bytes | None:
         case "environment":
             found = place.session.variables.get(value)
             if found is None:
-                place.cannot_run(f"the variable {value} is not set")
+                place.cannot_run(
+                    f"the variable {value} is not set; set it in the environment or in `.env`"
+                )
             return None if found is None else found.encode()
         case _:
             return _read(place, value, read)

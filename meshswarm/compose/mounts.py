@@ -4,6 +4,7 @@
 """
 
 import posixpath
+from collections.abc import Mapping
 from typing import Any
 
 from meshswarm.compose.cursor import Cursor, Section
@@ -22,8 +23,8 @@ _ONLY_FOR = {"bind": MountKind.BIND, "volume": MountKind.VOLUME, "tmpfs": MountK
 
 
 def mounts(cursor: Cursor) -> tuple[tuple[Mount, Cursor], ...]:
-    """Read all mounts of the list with their places. Different mounts at one target are an
-    error."""
+    """Read all mounts of the list with their places. Of mounts at one target the last wins, as
+    in Compose."""
     found: dict[str, tuple[Mount, Cursor]] = {}
     for item in cursor.items():
         mount = applied(_long if item.kind == "a mapping" else _short, item)
@@ -31,7 +32,7 @@ def mounts(cursor: Cursor) -> tuple[tuple[Mount, Cursor], ...]:
             continue
         before, other = found.get(mount.target, (mount, item))
         if before != mount:
-            item.cannot_run(f"mounts at {mount.target}, where line {other.line} mounts already")
+            item.warn(f"replaces the mount at {mount.target} in line {other.line}; remove one")
         found[mount.target] = (mount, item)
     return tuple(found.values())
 
@@ -42,6 +43,27 @@ def is_of_project(cursor: Cursor) -> bool:
         return text(cursor).startswith(".")
     source = (cursor.entries() or {}).get("source")
     return source is not None and source.is_text and text(source)[:1] not in ("/", "~")
+
+
+def is_bound_path(driver: str | None, options: Mapping[str, str]) -> bool:
+    """Return whether Compose reads the `device` of a named volume as a path of the host."""
+    return driver == "local" and options.get("o") == "bind" and "device" in options
+
+
+def driver_options(volume: Section) -> Mapping[str, str]:
+    """Return the `driver_opts` of a named volume, with the path that it binds made absolute."""
+    options: Mapping[str, str] = volume.get("driver_opts", {})
+    if not is_bound_path(volume.get("driver"), options) or options["device"].startswith("/"):
+        return options
+    place = (volume.at("driver_opts").entries() or {})["device"]
+    device = applied(lambda cursor: host_path(cursor, options["device"] or "."), place)
+    if device is None:
+        return options
+    place.warn(
+        f"each node that runs the service must have {device}: the folder is not sent. "
+        "To send it, write its relative path under `volumes` of the service"
+    )
+    return {**options, "device": device}
 
 
 def target(text: str) -> str:

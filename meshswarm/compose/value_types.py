@@ -113,7 +113,7 @@ def choice(
     def read(cursor: Cursor) -> E:
         word = text(cursor)
         if word in later:
-            raise NotRunnable(f"`{word}` is not supported yet; it comes with a later release")
+            raise NotRunnable(f"`{word}` is not supported yet; write {_listed(options)}")
         if word not in options:
             kind = NotRunnable if is_open else Unfit
             raise kind(f"must be {_listed(options)}, not `{word:.40}`{_nearest(word, options)}")

@@ -231,7 +231,10 @@ def test_a_directory_whose_name_no_program_can_take() -> None:
 
 def test_a_full_name_fits_into_a_dns_label() -> None:
     long = "a" * 62
-    expected = f"services.{long}: `p_{long}` is longer than 63 characters; shorten it"
+    expected = (
+        f"services.{long}: `p_{long}` is longer than 63 characters; "
+        "shorten the name of the service, or that of the stack with -p NAME"
+    )
     assert (f"compose.yml:1: {expected}",) == told(f"services: {{{long}: {{image: x}}}}")
 
 

@@ -116,6 +116,7 @@ environment: {A: !!str 010, B: !!int '5', C: ! 5, D: "1.0", E: '$HOST', F: +12, 
 environment: [A=1, HOST, DOT, UNSET, "B= x ", C=, D=$HOST, A=2, E=a=b]
 environment: {HOST: , DOT: , UNSET: , BOTH: , EMPTY: }
 volumes: [/a:/b:ro, /a:/b:ro]
+volumes: [./a:/b, /d:/d, ./c:/b]
 env_file: one.env
 env_file: [one.env, two.env]
 env_file: [{path: ./two.env}, {path: nope.env, required: false}, {path: raw.env, format: raw}]
@@ -180,10 +181,19 @@ volumes:
   three: {external: true, name: other}
 """
 
+BOUND = """\
+services: {a: {image: x, volumes: ["near:/1", "home:/2", "empty:/3", "share:/4"]}}
+volumes:
+  near: {driver: local, driver_opts: {type: none, o: bind, device: ./data}}
+  home: {driver: local, driver_opts: {type: none, o: bind, device: ~/data}}
+  empty: {driver: local, driver_opts: {type: none, o: bind, device: $EMPTY}}
+  share: {driver: local, driver_opts: {type: nfs, o: addr=nas, device: ":/data"}}
+"""
+
 DOCUMENT = "\ufeff---\nx-a: &a {image: y, labels: {q: w}}\nservices: {a: {<<: *a, user: u}}\n"
 
 
-@pytest.mark.parametrize("text", [VOLUMES, DOCUMENT], ids=["volumes", "document"])
+@pytest.mark.parametrize("text", [VOLUMES, BOUND, DOCUMENT], ids=["volumes", "bound", "document"])
 def test_whole_files_mean_the_same(project: Path, text: str) -> None:
     expected = oracle(project, text)
     assert expected is not None, "the official Compose refuses it"
@@ -319,7 +329,6 @@ LOUDER = r"""
 command: a | b
 command: a `b c`
 volumes: [./a:/b:typo]
-volumes: [./a:/b, ./c:/b]
 volumes: [./a:relative]
 ports: ["8000-9000:80"]
 cpus: -1

@@ -51,6 +51,12 @@ def test_a_project_is_resolved_as_compose_does(title, tmp_path):
     assert _ours(folder) == config, "what is printed can be read again"
 
 
+def test_models_of_a_service_are_printed_as_a_mapping(tmp_path):
+    text = "services: {a: {image: x, models: [m]}}\nmodels: {m: {model: ai/m}}"
+    (tmp_path / "compose.yaml").write_text(text)
+    assert _ours(tmp_path)["services"] == _theirs(tmp_path)["services"]
+
+
 def test_what_compose_watches_can_be_read_as_it_prints_it(tmp_path):
     watch = "{watch: [{path: ./src, action: sync, target: /src, ignore: node_modules}]}"
     file = tmp_path / "compose.yaml"

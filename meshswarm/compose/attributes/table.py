@@ -353,8 +353,8 @@ _SERVICE: _Rows = (
         not_in_process="a process sees the host's files as they are; use `working_dir`",
     ),
     *_refused("volume_driver", "name the volume under `volumes`", is_in_compose=False),
-    *_refused("provider", "only containers and processes are run here", shape=inert.provider),
-    *_refused("models", "only containers and processes are run here", shape=inert.names),
+    *_refused("provider", "providers are not run here; name an `image`", shape=inert.provider),
+    *_refused("models", "models are not run here; run one as a service", shape=inert.names),
     _yes("use_api_socket", container.api_socket, "Only false; mount the engine's socket instead"),
     *_refused("log_driver log_opt net", _DEAD, is_in_compose=False),
 )

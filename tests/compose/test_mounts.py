@@ -1,0 +1,25 @@
+"""Mounts that mean something else than they seem to give a warning."""
+
+from tests.compose.loading import in_service, loaded
+
+
+def test_the_last_mount_at_a_target_wins_with_a_warning() -> None:
+    found = loaded(in_service("volumes:\n- /a:/b\n- /c:/b/"))
+    assert ["/c"] == [mount.source for mount in found.spec.services[0].task.mounts]
+    assert (
+        "compose.yml:6: services.a.volumes[1]: replaces the mount at /b in line 5; remove one",
+    ) == found.warnings
+
+
+def test_a_volume_that_binds_a_relative_path_needs_the_folder_on_the_nodes() -> None:
+    found = loaded(
+        "include: [sub/a.yml]\nservices: {a: {image: x, volumes: ['v:/1', 'v:/2']}}",
+        files={"sub/a.yml": "volumes: {v: {driver: local, driver_opts: {o: bind, device: ./d}}}"},
+    )
+    mount = found.spec.services[0].task.mounts[0]
+    assert {"o": "bind", "device": "/project/sub/d"} == mount.driver_options
+    [warning] = found.warnings
+    assert warning.startswith(
+        "sub/a.yml:1: volumes.v.driver_opts.device: each node that runs the service must have "
+        "/project/sub/d: the folder is not sent"
+    )
