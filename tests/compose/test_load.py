@@ -479,3 +479,9 @@ def test_a_tab_as_indentation_is_named_with_the_remedy() -> None:
     with pytest.raises(Invalid) as error:
         loaded("services:\n\ta: {image: x}\n")
     assert "indent with spaces, not with tabs" in str(error.value.details)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_compose_file_is_read_by_its_byte_order_mark(encoding: str) -> None:
+    text = "services: {a: {image: x, command: [grüß]}}"
+    assert loaded(text) == loaded(f"\ufeff{text}".encode(encoding))

@@ -215,3 +215,17 @@ async def test_an_engine_takes_labelled_volumes_and_reserved_memory(ground: Dock
     ]
     assert 64 << 20 == found["HostConfig"]["MemoryReservation"]
     assert "C" in found["Config"]["Env"]
+
+
+def test_a_health_check_leaves_what_is_not_written_to_the_image() -> None:
+    task = service("healthcheck: {interval: 5s}").task
+    made = config_of(
+        assignment(runs=task),
+        {},
+        traits=Traits(api_version="1.44"),
+        proxies={},
+        log_bytes=1,
+        files=Path("/run/files"),
+    )
+    zeros = dict.fromkeys(("Timeout", "Retries", "StartPeriod", "StartInterval"), 0)
+    assert {"Test": [], "Interval": 5_000_000_000, **zeros} == made["Healthcheck"]
