@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterator
 
 from meshswarm import systemd
 from meshswarm.agent.agent import Agent
+from meshswarm.api.backend import Backend
+from meshswarm.api.server import HttpServer
 from meshswarm.cluster import unlocking_clients
 from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
@@ -167,6 +169,7 @@ async def _serve(
                     ("certificates", certificates),
                     ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
                     ("backups", manager and BackupRunner(manager, agent.reach)),
+                    ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),

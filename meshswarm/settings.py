@@ -28,6 +28,9 @@ from meshswarm.model.powers import POWERS
 from meshswarm.model.service import RuntimeKind
 from meshswarm.toml_schema import TomlFile
 
+USUAL_DATA_DIR = Path("/var/lib/meshswarm")
+HOST_SOCKET = Path("/run/meshswarm/docker.sock")
+
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]]+):(\d{1,5})")
 _Z85_KEY = re.compile(rb"[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{40}")
@@ -110,7 +113,7 @@ class NodeSection:
     """[node]: this node itself."""
 
     name: str = field(validator=_is_name)
-    data_dir: Path = Path("/var/lib/meshswarm")
+    data_dir: Path = USUAL_DATA_DIR
     expects_data: bool = False
     """Whether an empty data directory means that data was lost."""
     labels: Mapping[str, str] = Factory(dict)
@@ -204,6 +207,17 @@ class NetworkSection:
 
 
 @frozen(kw_only=True)
+class HttpSection:
+    """[http]: the HTTP server of a manager."""
+
+    enabled: bool = True
+    socket: Path | None = None
+    """None means `HOST_SOCKET`, or a socket in a data directory that is not the usual one."""
+    listen: str = field(default="", validator=_is_address_or_empty)
+    """Empty means no TCP port."""
+
+
+@frozen(kw_only=True)
 class StoreSection:
     """[store]: the disk of the replicated log."""
 
@@ -254,6 +268,7 @@ class Settings:
     scheduling: SchedulingSection
     agent: AgentSection
     network: NetworkSection = NetworkSection()
+    http: HttpSection = HttpSection()
     store: StoreSection
     log: LogSection
     peers: tuple[PeerRow, ...]
@@ -273,6 +288,13 @@ class Settings:
     def key_file(self) -> Path:
         """The file of this node's key pair."""
         return self.mesh.key_file or self.node.data_dir / "node.key"
+
+    @property
+    def http_socket(self) -> Path:
+        """The Unix socket of this node's HTTP server. Further nodes on a host have their own."""
+        data_dir = self.node.data_dir
+        usual = HOST_SOCKET if data_dir == USUAL_DATA_DIR else data_dir / HOST_SOCKET.name
+        return self.http.socket or usual
 
 
 # --- a client's context ---------------------------------------------------------------------------

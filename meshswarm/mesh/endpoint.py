@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import zmq
@@ -24,7 +25,7 @@ from meshswarm.mesh.listener import Listener
 from meshswarm.mesh.name_resolution import Found, NameResolver, look_up
 from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import CallHandler, NotifyHandler, StreamHandler
-from meshswarm.mesh.shared_state import SharedState
+from meshswarm.mesh.shared_state import SharedState, Standing
 from meshswarm.mesh.socket_reader import Sent
 from meshswarm.mesh.sockets import Context
 from meshswarm.model.access import Need
@@ -128,11 +129,21 @@ class Endpoint:
         self._hang_up(peer.id)
         standing = self._site.standing(peer)
         standing.peer = peer
-        dial = self._loop_back if peer.id == self.id else self._dial
-        link = Link(standing, {}, self._site.limits, lambda lane: dial(peer, lane))
+        dial = (
+            partial(self._loop_back, standing) if peer.id == self.id else partial(self._dial, peer)
+        )
+        link = Link(standing, {}, self._site.limits, dial)
         self._links[peer.id] = link
         self._addresses[peer.id] = peer.address
         return link
+
+    def link_for(self, caller: Peer, me: Peer) -> Link:
+        """Return a link to ourselves whose requests the handlers take for those of `caller`.
+
+        This is for a caller that was authenticated in another way than by its key. Close the link
+        when the caller's rights end.
+        """
+        return Link(Standing(me), {}, self._site.limits, partial(self._loop_back, Standing(caller)))
 
     async def why_unreached(self, peer: Peer, timeout_s: float) -> str | None:
         """Return why there is no connection to the peer's address; None if there is one.
@@ -352,7 +363,7 @@ class Endpoint:
         for dialer in self._dialers.get(node, ()):
             dialer.heard_elsewhere()
 
-    def _loop_back(self, peer: Peer, lane: Lane) -> Channel:
+    def _loop_back(self, standing: Standing, lane: Lane) -> Channel:
         loop = asyncio.get_running_loop()
         waiting = 0
 
@@ -370,7 +381,7 @@ class Endpoint:
             loop.call_soon(deliver, list(frames))
             return Sent.OK
 
-        channel = Channel(self._site, self._site.standing(peer), lane, send)
+        channel = Channel(self._site, standing, lane, send)
         channel.connected()
         return channel
 

@@ -14,6 +14,7 @@ EXPLAINED = {
     "scheduling": "Where tasks run.",
     "agent": "How the node runs tasks.",
     "network": "How tasks reach those on other hosts.",
+    "http": "The HTTP server of a manager.",
     "store": "The disk of the replicated log.",
     "log": "What the node writes about itself.",
     "peers": "One table for each node of the cluster. The list is the same on every node.",

@@ -1,0 +1,88 @@
+"""Listen for HTTP on a manager. No fault of the server ends the node."""
+
+import asyncio
+import importlib
+import logging
+import socket
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from meshswarm.api import sockets
+from meshswarm.api.backend import Backend
+
+if TYPE_CHECKING:
+    from meshswarm.api.connections import Connections
+
+log = logging.getLogger("meshswarm.api")
+
+RETRY_S = 5.0
+"""The time between two attempts to open a socket."""
+
+Opener = Callable[[], AbstractContextManager[socket.socket]]
+
+
+class HttpServer:
+    """A part of each manager.
+
+    The libraries for HTTP load with the first connection, so a manager that nobody asks pays
+    neither their time nor their memory.
+    """
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._connections: Connections | None = None
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        settings = self._backend.settings
+        if not settings.http.enabled:
+            return
+        path, address = settings.http_socket, settings.http.listen
+        try:
+            async with asyncio.TaskGroup() as self._parts:
+                local = partial(sockets.unix_socket, path)
+                self._parts.create_task(self._listen(local, f"socket={path}"), name="http socket")
+                if address:
+                    port = partial(sockets.tcp_socket, address)
+                    self._parts.create_task(self._listen(port, f"listen={address}"), name="http")
+        finally:
+            self._backend.close()
+
+    async def connections(self) -> "Connections":
+        """Return the part that speaks HTTP. The first call loads and starts it."""
+        if self._connections is None:
+            module = await asyncio.to_thread(importlib.import_module, "meshswarm.api.connections")
+            if self._connections is None:
+                self._connections = module.Connections(self._backend)
+                self._parts.create_task(self._connections.run(), name="http connections")
+        return self._connections
+
+    async def _listen(self, opened: Opener, setting: str) -> None:
+        """Serve one socket. While it cannot be opened, try again, and log each reason once."""
+        told = ""
+        while True:
+            try:
+                with opened() as listener:
+                    log.info("serving HTTP %s", setting)
+                    told = ""
+                    await _has_caller(listener)
+                    await (await self.connections()).serve(listener)
+            except OSError as error:
+                if told != (told := error.strerror or str(error)):
+                    hint = "free it, or change `[http]` in the settings"
+                    log.error("cannot serve HTTP %s: %s; %s", setting, told, hint)
+            except Exception:  # a manager is worth more than its HTTP server
+                log.exception("the HTTP server failed %s", setting)
+            await asyncio.sleep(RETRY_S)
+
+
+async def _has_caller(listener: socket.socket) -> None:
+    """Return when a connection waits to be accepted."""
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener, is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        loop.remove_reader(listener)

@@ -1,0 +1,55 @@
+"""Open the sockets on which the HTTP server listens."""
+
+import errno
+import os
+import socket
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+BACKLOG = 1_024
+
+
+@contextmanager
+def unix_socket(path: Path) -> Iterator[socket.socket]:
+    """Listen on a Unix socket that only our user can open, and remove it afterwards.
+
+    A socket that a killed process left is replaced. Raises `OSError`.
+    """
+    path.parent.mkdir(parents=True, exist_ok=True)
+    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+    try:
+        short = f"/proc/self/fd/{folder}/{path.name}"  # an address has 107 bytes at most
+        _remove_if_dead(short)
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(short)
+            try:
+                os.chmod(short, 0o600)  # nobody can connect before `listen`
+                listener.listen(BACKLOG)
+                yield listener
+            finally:
+                with suppress(FileNotFoundError):
+                    os.unlink(short)
+    finally:
+        os.close(folder)
+
+
+def tcp_socket(address: str) -> socket.socket:
+    """Listen on HOST:PORT. Raises `OSError`."""
+    host, _, port = address.rpartition(":")
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)
+
+
+def _remove_if_dead(path: str) -> None:
+    try:
+        mode = os.lstat(path).st_mode
+    except FileNotFoundError:
+        return
+    if not stat.S_ISSOCK(mode):
+        raise FileExistsError(errno.EEXIST, "a file of that name is not a socket")
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        if probe.connect_ex(path) == errno.ECONNREFUSED:
+            os.unlink(path)
