@@ -198,6 +198,8 @@ def _ended(row: Row, now_ms: int) -> str:
     """Return `5 ended, last: exit code 1 (4m ago)`, or ""."""
     match row["before"]:
         case {"ended": ended, "exit_code": code, "reason": reason, "state": state, "at_ms": at_ms}:
+            if state == TaskState.LOST.label:  # also after the node has returned
+                reason = Reason.NODE_DOWN.value
             is_exit = code is not None and reason in ("", Reason.EXITED.value, "completed")
             how = f"exit code {code}" if is_exit else str(reason or state).replace("_", " ")
             return f"{_count(row, ended)} ended, last: {how} ({age(_number(at_ms), now_ms)} ago)"

@@ -12,7 +12,7 @@ from meshswarm.cli.disks.volume_copies import Copies
 from meshswarm.cluster.node_methods.method import NodeCall
 from meshswarm.cluster.node_methods.table import METHODS
 from meshswarm.errors import Conflict, Denied, MeshswarmError
-from meshswarm.ids import NodeId
+from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.disk_use import REMOVE_METHOD, Holder, Item, ItemKind, RemoveRequest
@@ -178,3 +178,18 @@ def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
     pruning._confirm([])
     with pytest.raises(MeshswarmError, match="nothing was removed"):
         pruning._confirm([])
+
+
+def test_unnamed_volumes_that_went_with_their_service_are_missing() -> None:
+    view = two_nodes()
+    hold = HoldVolumes(
+        service="gone",
+        slot="1",
+        node_id=N1,
+        names=(),
+        placed_at=view.index,
+        unnamed_of=ServiceId("s"),
+    )
+    view, kept = then(view, hold), evolve(volume("unnamed"), slot="s.1")
+    for stored, use in (({}, "unused"), ({N1: [kept]}, "unused"), ({N1: []}, "missing")):
+        assert [use] == [row["use"] for row in Copies(view, stored).listing().rows]

@@ -8,8 +8,8 @@ import pytest
 from meshswarm.cli.main import main
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState
-from meshswarm.model.task import DesiredState, Reason, TaskState
-from meshswarm.store.commands import SetDesired, SetNodeState
+from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
+from meshswarm.store.commands import LoseTask, ReportTasks, SetDesired, SetNodeState, TaskReport
 from meshswarm.store.view import View
 from tests.support.fake_cluster import (
     SINCE_MS,
@@ -70,6 +70,19 @@ def test_people_see_a_line_for_each_slot_and_what_ended_there(
         ["shop_web.3", "n1", "stopping"],
     ]
     assert told[0][-2] == "2 ended, last: exit code 1 (4m ago)"
+
+
+def test_a_lost_task_ended_with_its_node_also_when_that_is_back(
+    client: FakeClient, capsys: Capture
+) -> None:
+    view = with_task(client.view, "shop_api", 1, "n1", TaskState.RUNNING)
+    task_id = TaskId(f"t{view.index - 1}")
+    report = TaskReport(task_id=task_id, status=TaskStatus(state=TaskState.SHUTDOWN))
+    back = ReportTasks(node_id=NodeId("idn1"), reports=(report,))
+    view = then(view, LoseTask(task_id=task_id, message="node n1 is down"), back)
+    client.view = with_task(view, "shop_api", 1, "n2", TaskState.RUNNING)
+    _, row = table(client, capsys, "ps", "shop_api")
+    assert "1 ended, last: node down" in "".join(row)
 
 
 def test_all_adds_the_past_and_live_leaves_out_what_ended(

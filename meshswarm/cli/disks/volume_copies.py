@@ -132,10 +132,13 @@ class Copies:
     def _unnamed(self, held: HeldVolumes, node_id: NodeId) -> tuple[int | None, str]:
         """Return the size and use of a slot's unnamed volumes."""
         slot = f"{held.unnamed_of}.{0 if held.slot == node_id else held.slot}"
-        total = _sum([one.size_bytes for one in self._stored.get(node_id, ()) if one.slot == slot])
+        sizes = [one.size_bytes for one in self._stored.get(node_id, ()) if one.slot == slot]
+        total = _sum(sizes)
         live = (task for task in self._view.tasks_on(node_id) if task.is_live)
         if any((one.service_id, slot_of(one)) == (held.unnamed_of, held.slot) for one in live):
             return total, "used"
+        if not sizes and node_id in self._stored:
+            return total, "missing"
         return total, "needed" if held.unnamed_of in self._view.services else "unused"
 
     def _slot_name(self, held: HeldVolumes, node_id: NodeId) -> str:
