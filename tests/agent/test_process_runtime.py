@@ -433,3 +433,20 @@ async def test_limits_hold_and_running_out_of_memory_is_said(ground: ProcessGrou
         assert end.exit.out_of_memory
         await runtime.remove(T1)
         assert not any(group.exists() for group in groups)
+
+
+def test_without_a_scope_from_systemd_the_server_starts_and_limits_are_refused(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(fork_client, "_has_scopes", lambda: True)
+    monkeypatch.setattr(fork_client, "SCOPED", ("false",))
+    spawner = fork_client.Spawner()
+    try:
+        with pytest.raises(OSError, match="gave the node's processes no scope"):
+            spawner.scope()
+    finally:
+        spawner.close()
+    assert [
+        "processes start without a scope, and cannot have limits: "
+        "[Errno 10] false ended with exit code 1"
+    ] == caplog.messages
