@@ -28,12 +28,13 @@ class NameImage:
 class RemoveImage:
     """Remove a name, or with a digest as `name` all names of that image.
 
-    Refused if a service or job would lose the image that it runs. An image without a name stays
-    for as long as a rollback can need it.
+    Without `force`, it is refused if a service or job runs an image that would have no name left.
+    An image without a name stays for as long as a service, a job or a rollback can need it.
     """
 
     name: str
     stack: str = ""
+    force: bool = False
 
 
 ImageCommand = PutImage | NameImage | RemoveImage

@@ -144,6 +144,23 @@ def test_a_written_digest_and_a_pushed_image_need_no_registry(cluster):
     assert [] == cluster.asked
 
 
+@pytest.mark.parametrize("line", ["service update t_web --pull --detach", "deploy --detach"])
+def test_a_service_can_return_from_a_pushed_image_to_the_registry(cluster, capsys, line):
+    manifest = Manifest(config=Blob(OLD, 1), layers=(), platform="linux/amd64")
+    row = Image(digest=NEW, manifest=manifest, names=(ImageName(name="app:1"),))
+    cluster.view = evolve(cluster.view, images=cluster.view.images.set(NEW, row))
+    cluster.copies = {"ida": BUILT, "idb": BUILT}
+    assert (NEW, 1) == cluster.deploy()
+    assert 0 == cluster.run("service update t_web --pull --detach")
+    assert "`meshswarm image rm --force app:1`" in capsys.readouterr().err
+    assert 6 == cluster.run("image rm app:1")
+    assert 0 == cluster.run("image rm --force app:1")
+    assert "untagged, and kept for t_web" in capsys.readouterr().out
+    assert ((NEW, 1), [NEW]) == (cluster.state, list(cluster.view.images))
+    assert 0 == cluster.run(line)
+    assert (OLD, 2) == cluster.state
+
+
 @pytest.mark.parametrize(("answer", "more"), [(has(NEW), ""), (has(OLD), "user: ada")])
 def test_an_upgrade_alone_replaces_no_task(cluster, answer, more):
     cluster.copies = {"ida": pulled(OLD), "idb": None}

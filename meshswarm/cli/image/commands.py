@@ -113,6 +113,14 @@ def rm(
     stack: Annotated[
         str | None, typer.Option(help="Remove the name that was pushed for this stack alone.")
     ] = None,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Remove the name even if services run the image. They keep it until their next "
+            "deploy, which asks the registry again.",
+        ),
+    ] = False,
 ) -> None:
     """Remove images from the cluster. Nodes free their space within minutes.
 
@@ -120,6 +128,8 @@ def rm(
 
     Example: `meshswarm image rm app:1`
     """
+    from attrs import evolve
+
     from meshswarm.cli.connection import ask
     from meshswarm.cli.image.rows import removal
     from meshswarm.cli.image.scope import scope_of
@@ -129,7 +139,7 @@ def rm(
         view = await client.read(Table.IMAGES, Table.MEMBERS)
         scope = scope_of(client, view, stack or "") or stack or ""
         for command in dict.fromkeys(removal(view, name, scope) for name in names):
-            for name, effect in (await client.propose(command)).effects:
+            for name, effect in (await client.propose(evolve(command, force=force))).effects:
                 print(f"{name} {effect}")
 
     ask(options_of(ctx), work)

@@ -17,6 +17,7 @@ from meshswarm.registries.logins import check_login, store_login
 from meshswarm.registries.pins import Unpinned, Unresolved, known_digest, pinned, present_digest
 from meshswarm.registries.resolving import TABLES, resolve_digests, resolve_stack
 from meshswarm.store.commands import Command, PutService
+from meshswarm.store.image_rows import image_named
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
@@ -66,6 +67,7 @@ class ImageUpdate:
             await take_logins(client, [spec])
         if self.pull:
             spec = await _newest(client, spec)
+            await _tell_if_pushed(client, spec)
         elif self.has_image:
             spec = await resolved_service(client, spec, self.resolve)
         tell_of_digests(view, [spec])
@@ -93,6 +95,16 @@ async def _newest(client: Client, spec: ServiceSpec) -> ServiceSpec:
         where="--pull",
         hint=f"`meshswarm service restart {spec.name}` lets the nodes choose again",
     )
+
+
+async def _tell_if_pushed(client: Client, spec: ServiceSpec) -> None:
+    """Say that a pushed image hides the registry's image of the same name."""
+    name = str(spec.task.image)
+    if is_tag(name) and image_named(await client.read(Table.IMAGES), name, spec.stack):
+        say(
+            f"note: {name} was built or pushed for the cluster, so no registry was asked; "
+            f"to use a registry again: `meshswarm image rm --force {name}`"
+        )
 
 
 async def take_logins(client: Client, specs: Iterable[ServiceSpec]) -> None:

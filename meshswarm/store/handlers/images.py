@@ -119,14 +119,16 @@ def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
     else:
         raise NotFound(f"the cluster has no image {name!r:.100}", hint="meshswarm image ls")
     is_named = any(one.is_current for one in row.names)
-    if not is_named and (users := users_of(view, row.digest)):
+    users = [] if is_named else users_of(view, row.digest)
+    if users and not command.force:
         raise Conflict(
             f"image {name} is used by {', '.join(users)}",
-            hint="give them another image, or remove them first",
+            hint="give them another image; or `--force` removes the name, and they keep running",
         )
     if is_named or row.digest in pinned_digests(view):
         transaction.put_row(Table.IMAGES, row.digest, row)
-        return ((name, "untagged" if is_named else "untagged, and kept for rollbacks"),)
+        purpose = ", ".join(users) or "rollbacks"
+        return ((name, "untagged" if is_named else f"untagged, and kept for {purpose}"),)
     transaction.drop_row(Table.IMAGES, row.digest)
     return ((name, "removed"),)
 
