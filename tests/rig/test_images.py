@@ -181,6 +181,7 @@ def test_a_full_disk_fails_only_its_node(user):
     assert "No space left" in said
     assert "meshswarm prune --node b" in said
     assert user.having("big:1") == "ac"
+    assert (small / "part").stat().st_size == 0
 
 
 def test_the_next_client_goes_on_where_a_killed_one_ended(user):

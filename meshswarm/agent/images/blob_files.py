@@ -48,11 +48,15 @@ class PartialBlob:
         self.size = self._file.tell()
 
     def append(self, pieces: Sequence[bytes]) -> None:
-        """Write the next bytes."""
+        """Write the next bytes. If that fails, empty the file: Raft's log may share a full disk."""
         for piece in pieces:
             rest = piece
-            while rest:
-                rest = rest[self._file.write(rest) :]
+            try:
+                while rest:
+                    rest = rest[self._file.write(rest) :]
+            except OSError:
+                self._empty()
+                raise
             self._hash.update(piece)
             self.size += len(piece)
 
@@ -61,9 +65,12 @@ class PartialBlob:
         if Blob(f"sha256:{self._hash.hexdigest()}", self.size) == self.blob:
             self._path.replace(self._whole)
             return
+        self._empty()
+        raise Corrupt(f"layer {short(self.blob.digest)} came damaged")
+
+    def _empty(self) -> None:
         self._file.truncate(0)
         self._hash, self.size = hashlib.sha256(), 0
-        raise Corrupt(f"layer {short(self.blob.digest)} came damaged")
 
     def close(self) -> None:
         """Close the file."""
