@@ -156,8 +156,32 @@ def test_tasks_run_their_digest_wherever_the_name_goes(user):
     assert version_after("service restart t_web") == "one"
     put(engine.url, "app:1", app("by hand"))
     assert version_after(f"deploy {file}") == "two"
+    assert "kept for t_web" in user.run("image rm --force app:1")
     assert version_after("service rollback t_web") == "one"
     assert re.search(r"app:1 +sha256:\w+ +earlier .* t_web", user.run("image ls"))
+
+
+def test_a_rollout_begins_while_the_last_node_still_gets_the_image(user):
+    rig, data, file = user.hosts.rig, layer(MB), user.hosts.folder / "early.yml"
+    web = {"image": "early:1", "command": ["/busybox", "sleep", "1000"], "network_mode": "none"}
+    web |= {"stop_signal": "SIGKILL", "deploy": {"mode": "global"}}
+    file.write_text(json.dumps({"name": "early", "services": {"web": web}}))
+
+    def hosts():
+        return "".join(one.host for one in user.hosts.running("early_web"))
+
+    user.file("c", data).parent.mkdir(parents=True, exist_ok=True)
+    user.file("c", data).with_suffix(".part").symlink_to(rig.freezable_disk("c", 16 * MB) / "part")
+    rig.freeze("c")
+    try:
+        user.push("early:1", [*app("early"), data], "--detach")
+        user.run(f"deploy {file} --detach")
+        eventually(lambda: hosts() == "ab")
+        assert user.having("early:1") == "ab"
+    finally:
+        rig.thaw("c")
+    eventually(lambda: hosts() == "abc")
+    user.run("stack rm early")
 
 
 def test_a_layer_that_decayed_on_both_keepers_comes_from_an_engine(user):
