@@ -18,6 +18,7 @@ from meshswarm.store import commands, job_commands, volume_commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
+from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transfer_commands import BeginTransfer, CancelTransfer
 from meshswarm.store.view import View
@@ -101,6 +102,7 @@ def kind_of(command: Simple) -> str:
 def test_each_command_for_deployers_has_an_example_here() -> None:
     for_deployers = {kind for kind, row in REGISTRY.items() if row.needs is AccessRole.DEPLOY}
     for_deployers -= {PutRegistryLogin, RemoveRegistryLogin}  # they belong to no stack
+    for_deployers -= {PutImage, NameImage, RemoveImage}  # see test_images.py
     assert for_deployers == {type(command) for command in about("shop")}
 
 
