@@ -1,0 +1,138 @@
+"""Read JSON bodies by the rules of Go's decoder, which Docker's clients rely on.
+
+Keys match without regard to case, and `null` is the same as a missing key. The result is what
+Docker would write again: keys in their own spelling, and no empty text, list or map, 0 or false.
+
+A shape is `str`, `int`, `float` or `bool`, a `range` of integers, a tuple of the allowed words, a
+dict with the shape of each field, a list with the shape of its items, `MapOf` or `Kept`.
+"""
+
+import json
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from attrs import frozen
+from starlette.requests import Request
+
+from meshswarm.api.exchange import body_of
+from meshswarm.errors import Invalid
+
+Json = dict[str, Any]
+
+COUNT = range(1 << 63)
+"""The shape of a number that cannot be negative."""
+
+MAX_ITEMS = 5_000
+"""The most values in one body, which bounds the time that reading it takes."""
+
+_NOUNS = {str: "a string", int: "an integer", float: "a number", bool: "true or false"}
+
+
+@frozen
+class MapOf:
+    """An object with any keys, whose values have one shape."""
+
+    shape: object
+
+
+@frozen
+class Kept:
+    """A field for which 0, false or empty differs from a missing one: a pointer in Go."""
+
+    shape: object
+
+
+LABELS = MapOf(str)
+
+
+async def json_of(request: Request, shape: Mapping[str, object]) -> tuple[Json, list[str]]:
+    """Return the request's body in this shape, and the paths of its unknown fields."""
+    body = await body_of(request)
+    kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if body and kind != "application/json":
+        raise Invalid(f"unsupported Content-Type header ({kind[:80]}): must be 'application/json'")
+    try:
+        plain = json.loads(body or b"null")
+    except (ValueError, RecursionError) as error:
+        raise Invalid(f"invalid JSON: {error}") from None
+    return conformed({} if plain is None else plain, shape)
+
+
+def conformed(plain: object, shape: Mapping[str, object]) -> tuple[Json, list[str]]:
+    """Return the value in this shape, and the paths of its unknown fields. Raises `Invalid`."""
+    reader = _Reader()
+    return reader.read(plain, shape, ""), reader.unknown
+
+
+class _Reader:
+    def __init__(self) -> None:
+        self.unknown: list[str] = []
+        self._left = MAX_ITEMS
+
+    def read(self, value: object, shape: object, path: str) -> Any:
+        self._count()
+        match shape, value:
+            case Kept(), _:
+                return self.read(value, shape.shape, path)
+            case dict(), dict():
+                return self._fields(value, shape, path)
+            case MapOf(), dict():
+                return {
+                    _scalar(key, str, path): self.read(item, shape.shape, f"{path}.{key[:80]}")
+                    for key, item in value.items()
+                }
+            case [inner], list() if isinstance(shape, list):
+                return [self.read(item, inner, f"{path}[{at}]") for at, item in enumerate(value)]
+            case dict() | MapOf(), _:
+                raise _wrong(path, "an object")
+            case list(), _:
+                raise _wrong(path, "a list")
+        return _scalar(value, shape, path)
+
+    def _fields(self, value: Json, shape: Json, path: str) -> Json:
+        names = {name.lower(): name for name in shape}
+        fields = {}
+        for key, item in value.items():
+            name = names.get(key.lower())
+            inner = f"{path}.{name or ascii(key[:80])[1:-1]}".removeprefix(".")
+            if name is None or item is None:
+                self._count()
+                if item:
+                    self.unknown.append(inner)
+                continue
+            read = self.read(item, shape[name], inner)
+            if read or isinstance(shape[name], dict | Kept):
+                fields[name] = read
+        return fields
+
+    def _count(self) -> None:
+        self._left -= 1
+        if self._left < 0:
+            raise Invalid(f"the body of a request may have {MAX_ITEMS:,} values at most")
+
+
+def _scalar(value: Any, shape: object, path: str) -> Any:
+    if isinstance(shape, tuple):
+        word = _scalar(value, str, path).lower()
+        if word and word not in shape:
+            raise _wrong(path, f"one of {', '.join(shape)}")
+        return word
+    if isinstance(shape, range):
+        if _scalar(value, int, path) not in shape:
+            raise _wrong(path, f"from {shape.start:,} to {shape.stop - 1:,}")
+        return value
+    assert isinstance(shape, type)
+    if value is None:
+        return shape()
+    if type(value) is not shape and (shape, type(value)) != (float, int):
+        raise _wrong(path, _NOUNS[shape])
+    if isinstance(value, str):
+        return value.encode(errors="replace").decode()  # JSON allows half a surrogate pair
+    if not -(1 << 63) <= value < 1 << 63 or math.isnan(value):
+        raise _wrong(path, "a number of 64 bits")
+    return value
+
+
+def _wrong(path: str, expected: str) -> Invalid:
+    return Invalid(f"invalid JSON: {path or 'the body'} must be {expected}")

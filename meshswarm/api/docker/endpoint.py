@@ -1,0 +1,83 @@
+"""Define an endpoint of Docker's API: its path with and without a version, and its caller."""
+
+import re
+from collections.abc import Awaitable, Callable
+
+from starlette.requests import HTTPConnection, Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from meshswarm.api.access import LOOKING, caller_of
+from meshswarm.api.exchange import backend_of, refusal
+from meshswarm.client import Client
+from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.store.view import View
+
+API_VERSION = "1.47"
+MIN_API_VERSION = "1.24"
+
+HEADERS = {"Api-Version": API_VERSION, "Docker-Experimental": "false", "Ostype": "linux"}
+"""Docker sends these with every answer."""
+
+CHANGING = Need(AccessRole.DEPLOY, "changing anything")
+
+Handler = Callable[[Request], Awaitable[Response]]
+
+
+def endpoint(methods: str, path: str, handler: Handler) -> Route:
+    """Return the route for `path` and `/v1.xx/path`. `methods` are separated by spaces."""
+
+    async def checked(request: Request) -> Response:
+        try:
+            _check_version(request)
+            response = await handler(request)
+        except MeshswarmError as error:
+            response = refusal(error)
+        for name, value in HEADERS.items():
+            response.headers.setdefault(name, value)
+        return response
+
+    route = Route(path, checked, methods=methods.split(), name=f"docker {methods} {path}")
+    plain = route.path_regex.pattern.removeprefix("^")
+    route.path_regex = re.compile(f"^(?:/v[0-9.]+)?{plain}")
+    return route
+
+
+def version_of(request: HTTPConnection) -> tuple[int, ...]:
+    """Return the version of the API that the client speaks, such as `(1, 47)`."""
+    return _numbers(_version_text(request))
+
+
+async def state_for(request: HTTPConnection, need: Need = LOOKING) -> View:
+    """Check the caller's role, and return a state with all acknowledged changes."""
+    caller_of(request, need)
+    return await backend_of(request).read()
+
+
+def client_for(request: HTTPConnection, need: Need = CHANGING) -> Client:
+    """Check the caller's role, and return a client with the caller's rights."""
+    return backend_of(request).client_of(caller_of(request, need))
+
+
+def _version_text(request: HTTPConnection) -> str:
+    named = re.match(r"/v([0-9.]+)/", request.scope["path"])
+    return named[1] if named else API_VERSION
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(int(part[:9] or 0) for part in version.split("."))
+
+
+def _check_version(request: Request) -> None:
+    """Refuse in Docker's words, which some clients read to find a version that works."""
+    asked = _version_text(request)[:20]
+    if _numbers(asked)[:2] > _numbers(API_VERSION):
+        raise Invalid(
+            f"client version {asked} is too new. Maximum supported API version is {API_VERSION}"
+        )
+    if _numbers(asked) < _numbers(MIN_API_VERSION):
+        raise Invalid(
+            f"client version {asked} is too old. Minimum supported API version is "
+            f"{MIN_API_VERSION}, please upgrade your client to a newer version"
+        )
