@@ -93,12 +93,14 @@ def remove(
     options = options_of(ctx, output)
 
     def made(view: "View", name: str) -> "Command":
+        from meshswarm.store.handlers.members import is_one_of_the_lost
         from meshswarm.store.member_commands import RemoveMember
         from meshswarm.store.node_commands import ForgetNode
 
         node_id = node_named(view, name)
         if node_id in view.members:
-            return RemoveMember(member_id=node_id, force=force)
+            is_lost = is_one_of_the_lost(view, node_id)
+            return RemoveMember(member_id=node_id, force=force, is_lost=is_lost)
         return ForgetNode(node_id=node_id)  # managers of an earlier release have no members
 
     _carry_out(options, nodes, made, is_gone, detach, timeout)

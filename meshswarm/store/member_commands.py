@@ -80,6 +80,9 @@ class RemoveMember:
     member_id: NodeId
     force: bool = False
     grace_ms: int = 60_000
+    is_lost: bool = False
+    """Remove a manager that is down although most other managers are down too. A cluster commits
+    this only if those do not vote, as after a recovery."""
 
 
 @frozen(kw_only=True)

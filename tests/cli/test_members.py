@@ -7,17 +7,19 @@ import pytest
 from meshswarm.cli import members
 from meshswarm.cli.main import main
 from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeState
+from meshswarm.store.commands import SetNodeState
 from meshswarm.store.member_commands import ImportMembers, NewMember
+from meshswarm.store.view import View
 from tests.support.fake_cluster import FakeClient, cluster_of, then
 
 
-def two_managers_and_a_worker() -> FakeClient:
-    view = cluster_of("n1", "n2", "n3")
+def members_of(view: View, worker: str | None = None) -> FakeClient:
     rows = tuple(
         NewMember(
             id=node.id,
             name=node.name,
-            role=MemberRole.WORKER if node.name == "n3" else MemberRole.MANAGER,
+            role=MemberRole.WORKER if node.name == worker else MemberRole.MANAGER,
             public_key=node.name.encode() * 20,
             address=f"{node.name}:1",
         )
@@ -26,6 +28,18 @@ def two_managers_and_a_worker() -> FakeClient:
     client = FakeClient(then(view, ImportMembers(members=rows)))
     client.on_change = lambda view: view
     return client
+
+
+def two_managers_and_a_worker() -> FakeClient:
+    return members_of(cluster_of("n1", "n2", "n3"), worker="n3")
+
+
+def test_lost_managers_are_removed_after_a_recovery(capsys: pytest.CaptureFixture[str]) -> None:
+    view = cluster_of("n1", "n2", "n3")
+    for node in view.sorted_nodes()[1:]:
+        view = then(view, SetNodeState(node_id=node.id, state=NodeState.DOWN, message="lost"))
+    assert main(["node", "rm", "--no-wait", "-o", "json", "n2"], members_of(view).connect) == 0
+    assert [{"name": "n2", "effect": "leaving"}] == json.loads(capsys.readouterr().out)
 
 
 @pytest.mark.parametrize(

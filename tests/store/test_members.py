@@ -198,6 +198,17 @@ def test_managers_keep_their_quorum(members, command):
     assert members["m2"].role is WORKER or members["m2"].leaves
 
 
+def test_the_survivor_of_a_recovery_removes_the_lost_managers(members):
+    members.falls_silent("m2", "m3")
+    with pytest.raises(Conflict, match="1 of 2 managers would answer"):
+        members.do(RemoveMember(member_id=id_of("m2"), force=True))  # as in logs of release 0.2
+    with pytest.raises(Conflict, match="0 of 2 managers would answer"):
+        members.do(RemoveMember(member_id=id_of("m1"), force=True, is_lost=True))
+    for name in ("m2", "m3"):
+        members.do(RemoveMember(member_id=id_of(name), is_lost=True))
+    assert [False, True, True] == [members[name].leaves for name in ("m1", "m2", "m3")]
+
+
 def test_the_last_manager_stays(members):
     for name in ("m1", "m2"):
         members.do(SetMemberRole(node_id=id_of(name), role=NodeRole.WORKER))

@@ -163,7 +163,8 @@ def remove_member(transaction: Transaction, command: RemoveMember) -> Effects:
             f"{member.name}",
         )
     if member.role is MemberRole.MANAGER:
-        _refuse_without_quorum(view, member)
+        if not (command.is_lost and is_one_of_the_lost(view, member.id)):
+            _refuse_without_quorum(view, member)
     elif node is None or not (is_up or _may_run_alone(view, node)):
         _finish(transaction, member, node)
         return ((member.name, "removed"),)
@@ -240,6 +241,15 @@ def managers(view: View) -> Iterable[Member]:
         for member in view.members.values()
         if member.role is MemberRole.MANAGER and not (member.is_removed or member.leaves)
     )
+
+
+def is_one_of_the_lost(view: View, member_id: NodeId) -> bool:
+    """Return whether this manager is down, and some of the others answer, but no majority."""
+    node, staying = view.nodes.get(member_id), {member.id for member in managers(view)}
+    if member_id not in staying or node is None or node.state is not NodeState.DOWN:
+        return False
+    rest = staying - {member_id}
+    return 0 < sum(_answers(view.nodes.get(one)) for one in rest) <= len(rest) // 2
 
 
 def _present(view: View, member_id: NodeId) -> Member:

@@ -11,6 +11,7 @@ from meshswarm.model.task import Reason
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
+from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transfer_commands import TransferCommand
@@ -20,6 +21,7 @@ from meshswarm.store.volume_commands import ForgetVolumes
 NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
 NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})
 NEWS |= News(attributes={ForgetVolumes: frozenset({"if_unused"})})
+NEWS |= News(attributes={RemoveMember: frozenset({"is_lost"})})
 
 NEWS |= News(
     classes=frozenset({Blob, Manifest, ImageName, Image, PutImage, NameImage, RemoveImage}),
