@@ -174,9 +174,10 @@ def add_first_tokens(place: Place, address: str, cluster: str) -> None:
     say(f"{place.name} is the first node of the cluster {cluster}, at {address}.")
     say("")
     say("To add a manager (three survive the loss of one), run on its host:")
-    print(f"  meshswarm node join {tokens[NodeRole.MANAGER].line()}")
+    # The node may run on in this process, so a pipe or file would not get the lines unflushed.
+    print(f"  meshswarm node join {tokens[NodeRole.MANAGER].line()}", flush=True)
     say("To add a worker:")
-    print(f"  meshswarm node join {tokens[NodeRole.WORKER].line()}")
+    print(f"  meshswarm node join {tokens[NodeRole.WORKER].line()}", flush=True)
     say("")
     say("Both lines are secrets, valid for a day. `meshswarm cluster token create` prints others.")
     _tell_context(place.client)

@@ -1,8 +1,10 @@
 """`meshswarm node join`: what it says when the managers let a host not in."""
 
 import socket
+from contextlib import redirect_stdout
 
 from meshswarm import joining
+from meshswarm.cli import new_node
 from meshswarm.cli.main import main
 from meshswarm.errors import Denied, KeyRefused
 from meshswarm.join_token import JoinToken
@@ -74,3 +76,12 @@ def test_a_taken_port_is_noticed_before_anything_happens(tmp_path, capsys):
         assert main(["node", "join", token_of("n1"), address, *place]) == 6
     assert 2 == capsys.readouterr().err.count("is taken by another process")
     assert not list(tmp_path.glob("*/node.toml"))
+
+
+def test_the_first_tokens_reach_a_file_before_the_node_runs(tmp_path, monkeypatch):
+    printed, seen = tmp_path / "printed", []
+    monkeypatch.setattr(new_node, "_tell_context", lambda _: seen.append(printed.read_text()))
+    place = [f"--config={tmp_path}/node.toml", f"--data-dir={tmp_path}/data", "--no-start"]
+    with printed.open("w") as file, redirect_stdout(file):
+        assert main(["cluster", "init", "--address=127.0.0.1", *place]) == 0
+    assert [text.count("meshswarm node join msj1-") for text in seen] == [2]
