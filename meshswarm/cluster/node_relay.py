@@ -77,16 +77,22 @@ class NodeRelay:
         node = self._view().nodes.get(NodeId(node_id)) if isinstance(node_id, str) else None
         if node is None:
             raise NotFound(f"there is no node {node_id!r:.100}", hint="meshswarm node ls")
-        if is_earlier(node, WITH_TRANSFERS):
-            version = node.description.meshswarm_version
-            raise Unavailable(f"{node.name} still runs meshswarm {version}: upgrade it")
+        _check_release(node, node.name)
         return node
 
     def _server(self, node: Node) -> Peer:
         server = self._server_of(node.id)
         if server is None or server.id == self._endpoint.id:
             raise _no_session(node)
+        if (manager := self._view().nodes.get(server.id)) is not None:
+            _check_release(manager, f"{manager.name}, which has the session of {node.name},")
         return server
+
+
+def _check_release(node: Node, subject: str) -> None:
+    if is_earlier(node, WITH_TRANSFERS):
+        version = node.description.meshswarm_version
+        raise Unavailable(f"{subject} still runs meshswarm {version}: upgrade it")
 
 
 def _no_session(node: Node) -> Unavailable:

@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 
 from attrs import frozen
 
-from meshswarm.errors import Unavailable
+from meshswarm.errors import NotFound, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -53,22 +53,27 @@ class NodeLink:
 async def reach(managers: Sequence[Link], node_id: NodeId) -> NodeLink:
     """Return the shortest way to a node. Each manager is asked once at most.
 
-    :raises Unavailable: if no manager has a session with the node.
+    :raises Unavailable: if no manager has a session with the node, or one must be upgraded first.
     :raises NotFound: if the cluster has no such node.
     """
-    failure = Unavailable("no manager is known")
+    failure = ""
     for link in sorted(managers, key=lambda one: not one.is_up):
         try:
             reply = await link.call(Lane.CONTROL, WAY, node_id, timeout_s=WAY_TIMEOUT_S)
         except Unavailable as error:
-            failure = error
+            failure = error.message
+            continue
+        except NotFound as error:
+            if f"`{WAY}`" not in error.message:  # release 0.2 names the method that it lacks
+                raise
+            failure = failure or f"{link.peer.name} still runs an earlier release: upgrade it"
             continue
         server = next((one for one in managers if one.peer.id == reply.body), link)
         with suppress(Unavailable):
             await server.ready(SHORTCUT_TIMEOUT_S)
             return NodeLink(node_id, server)
         return NodeLink(node_id, link)
-    raise Unavailable(failure.message, hint="meshswarm node ls")
+    raise Unavailable(failure or "no manager is known", hint="meshswarm node ls")
 
 
 def serve_call(endpoint: Endpoint, method: str, handler: CallHandler) -> None:

@@ -43,13 +43,20 @@ async def count(_request):
 
 
 @asynccontextmanager
-async def cluster(version=__version__):
-    """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves."""
+async def cluster(version=__version__, earlier=()):
+    """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
+
+    `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay.
+    """
     pairs = {name: keys.generate() for name in ("m1", "m2", "w1", "w2")}
     roles = {"m": PeerRole.MANAGER, "w": PeerRole.WORKER}
     peers = {name: peer_of(pair, name, roles[name[0]]) for name, pair in pairs.items()}
-    described = NodeDescription(meshswarm_version=version)
-    view = build_view(View(), nodes=[evolve(node("w2"), id=peers["w2"].id, description=described)])
+    versions = {"w2": version} | dict.fromkeys(earlier, "0.2.0")
+    nodes = [
+        evolve(node(name), id=peers[name].id, description=NodeDescription(meshswarm_version=one))
+        for name, one in versions.items()
+    ]
+    view = build_view(View(), nodes=nodes)
     m1, m2, w1, w2 = ends = [
         Endpoint(pair, name=name, incarnation=1, listen="127.0.0.1:0", peers=[*peers.values()])
         for name, pair in pairs.items()
@@ -59,8 +66,9 @@ async def cluster(version=__version__):
             await stack.enter_async_context(end.opened())
         first = evolve(peers["m1"], address=m1.address)
         second = evolve(peers["m2"], address=m2.address)
-        for manager in (m1, m2):
-            NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
+        for name, manager in (("m1", m1), ("m2", m2)):
+            if name not in earlier:
+                NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
         serve_call(w2, "echo", echo)
         serve_stream(w2, "echo", count)
         w2.link(second).open(*Lane)
@@ -95,3 +103,24 @@ async def test_a_node_of_an_earlier_release_is_named():
     async with cluster("0.2.0") as (managers, other):
         with pytest.raises(Unavailable, match=r"w2 still runs meshswarm 0\.2\.0"):
             await reach(managers, other)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "said"),
+    [
+        (("m2",), "m2, which has the session of w2, still runs meshswarm 0.2.0: upgrade it"),
+        (("m1", "m2"), "m1 still runs an earlier release: upgrade it"),
+    ],
+)
+async def test_a_manager_of_an_earlier_release_is_named(earlier, said):
+    async with cluster(earlier=earlier) as (managers, other):
+        with pytest.raises(Unavailable) as raised:
+            await reach(managers, other)
+        assert raised.value.message == said
+
+
+async def test_a_manager_of_an_earlier_release_is_passed_over():
+    async with cluster(earlier=("m1",)) as (managers, other):
+        assert (await reach(managers, other)).manager.peer.name == "m2"
+        with pytest.raises(NotFound, match="there is no node"):
+            await reach(managers, "unknown")
