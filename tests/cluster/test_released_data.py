@@ -1,8 +1,11 @@
 """Data directories of every release open, whole, in this one.
 
-`released/VERSION.tar.xz` is the data directory of a manager of that release, stopped in order: a
-stack with a rollout, a job that ran and one on a schedule, configs and secrets with older contents
-in use, in a snapshot and the log behind it. That release itself computed the digest of its state.
+`released/VERSION.tar.xz` is the data directory of a manager of that release, stopped in order,
+with a snapshot and the log behind it. That release itself computed the digest of its state.
+
+- 0.1: a stack with a rollout, a job that ran and one on a schedule, configs and secrets with older
+  contents in use.
+- 0.2, which is encrypted: members, join tokens, a limited client, a stack, configs, a secret.
 """
 
 import hashlib
@@ -13,21 +16,37 @@ import pytest
 
 from meshswarm import codec
 from meshswarm.agent.state_file import MemoryFile
+from meshswarm.agent.state_keys import StateKeys
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.membership import Membership
 from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.datadir import Owner
-from meshswarm.encryption.key_file import wrapping_key
+from meshswarm.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.raft.types import EntryKind
 from meshswarm.store.apply import advance, apply
+from meshswarm.store.versions import RELEASE, RELEASES
 from meshswarm.store.view_encoding import encode_view
 
-STATES = {"0.1": (119, "3c8c690466d13fbe020f6e7b2c18c205")}
+STATES = {
+    "0.1": (119, "3c8c690466d13fbe020f6e7b2c18c205"),
+    "0.2": (154, "b3b7effe98d408c61c66ba4aefe69180"),
+}
 """By release: the last log entry, and the digest of the state that it leads to."""
+
+SERVICES = {
+    "0.1": ["shop_db", "shop_migrate", "shop_nightly-1", "shop_web"],
+    "0.2": ["shop_db", "shop_web"],
+}
+"""By release: the services of the tasks that the agent has saved."""
+
+
+def test_data_of_each_earlier_release_is_kept():
+    earlier = {(0, 1), *RELEASES} - {RELEASE}
+    assert set(STATES) == {f"{major}.{minor}" for major, minor in earlier}
 
 
 @pytest.fixture(params=STATES)
@@ -98,7 +117,9 @@ async def test_a_manager_opens_the_secrets_of_every_release(release, manager, tm
 
 def test_an_agent_remembers_the_tasks_of_every_release(release, tmp_path):
     owner = codec.decode((tmp_path / "owner").read_bytes(), Owner)
-    memory = MemoryFile(tmp_path / "agent" / "state.cbor", owner.cluster_id, owner.node_id)
+    wrapping = wrapping_key(keys.raw(keys.load(tmp_path / "node.key").secret))
+    saved = StateKeys(KeyFile.open(tmp_path / "agent" / "keys", wrapping))
+    memory = MemoryFile(tmp_path / "agent" / "state.cbor", owner.cluster_id, owner.node_id, saved)
     records = memory.load()
     names = sorted({record.assignment.task.service_name for record in records.values()})
-    assert names == ["shop_db", "shop_migrate", "shop_nightly-1", "shop_web"]
+    assert names == SERVICES[release]
