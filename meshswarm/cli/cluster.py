@@ -96,7 +96,7 @@ def log(
 ) -> None:
     """Print the log of all changes: when, by whom, and what.
 
-    Managers replicate this log.
+    Managers replicate this log. It also lists requests that the cluster then refused.
 
     Example: `meshswarm cluster log --follow`
     """

@@ -11,6 +11,7 @@ from meshswarm.errors import KeyRefused, Unavailable
 from meshswarm.ids import Index, NodeId
 from meshswarm.model.node import Node, NodeDescription, NodeState
 from meshswarm.model.service import RuntimeKind
+from meshswarm.store.handlers.restored import GONE
 from tests.cli.troubles import troubles
 from tests.support.fake_cluster import cluster_of, managers
 
@@ -191,6 +192,12 @@ def test_a_loopback_address_is_wrong_as_soon_as_there_are_several_hosts() -> Non
     assert [each[1] for each in found] == ["addresses"] * 3
     same_host = tuple(evolve(n, description=evolve(n.description, hostname="a")) for n in nodes)
     assert [] == troubles(check_cluster(evolve(CLUSTER, answers=answers, nodes=same_host)))
+
+
+def test_a_node_from_before_a_restore_is_to_be_removed() -> None:
+    old = evolve(nodes_of(*THREE)[0], name="old-n1", state=NodeState.DOWN, message=GONE)
+    found = troubles(check_cluster(evolve(CLUSTER, nodes=(*CLUSTER.nodes, old))))
+    assert [hint for *_, hint in found] == ["meshswarm node rm old-n1"]
 
 
 def test_nodes_without_an_engine_or_with_a_full_disk() -> None:

@@ -17,6 +17,7 @@ from meshswarm.cli.messages import count
 from meshswarm.errors import KeyRefused
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
+from meshswarm.store.handlers.restored import GONE
 
 THIS_MACHINE = "this machine"
 
@@ -218,6 +219,8 @@ def check_nodes(nodes: Sequence[Node], start: str) -> Iterator[Finding]:
     for node in troubled:
         why = f": {node.message}" if node.message else ""
         hint = hints[node.state].format(name=node.name)
+        if node.message == GONE:  # its key is unknown here, so it cannot return
+            hint = f"meshswarm node rm {node.name}"
         yield warning("nodes", f"{node.name} is {node.state.value}{why}", node.name, hint)
     if not troubled:
         yield ok("nodes", f"{count(len(nodes), 'node')} can take tasks")
