@@ -82,8 +82,8 @@ class _Reader:
                     _scalar(key, str, path): self.read(item, shape.shape, f"{path}.{key[:80]}")
                     for key, item in value.items()
                 }
-            case [inner], list() if isinstance(shape, list):
-                return [self.read(item, inner, f"{path}[{at}]") for at, item in enumerate(value)]
+            case list(), list():
+                return [self.read(one, shape[0], f"{path}[{at}]") for at, one in enumerate(value)]
             case dict() | MapOf(), _:
                 raise _wrong(path, "an object")
             case list(), _:
