@@ -179,3 +179,20 @@ class Wire:
     def is_loopback(self) -> bool:
         """Return whether the cluster is on one host, as with `meshswarm dev`."""
         return self.address.startswith("127.")
+
+    def port_problem(self, port: int, protocol: Protocol) -> str:
+        """Return why the node cannot listen on a published port; empty if it can."""
+        start = _cannot_listen(port, protocol)
+        return next((one for one in self.problems if one.startswith(start)), "")
+
+
+def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) -> str:
+    """Return the problem of a node that cannot listen on a port. `reason` is the system's."""
+    advice = f"`ss -lnp --{protocol.value} sport = {port}` shows who has the port"
+    if reason == "Permission denied":
+        advice = f"start the node as root, or `sysctl net.ipv4.ip_unprivileged_port_start={port}`"
+    return f"{_cannot_listen(port, protocol)}for {owner} ({reason}): {advice}"
+
+
+def _cannot_listen(port: int, protocol: Protocol) -> str:
+    return f"it cannot listen on port {port}/{protocol.value} "

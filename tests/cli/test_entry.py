@@ -4,11 +4,15 @@ import json
 from pathlib import Path
 
 import pytest
+from attrs import evolve
 
+from meshswarm.cli.entry.overview import document
 from meshswarm.cli.main import main
 from meshswarm.entry.services import lacks_network
-from meshswarm.model.entry import ENTRY
+from meshswarm.model.entry import ENTRY, EntryStatus
+from meshswarm.model.network import Protocol, about_closed_port
 from tests.support.fake_cluster import FakeClient, cluster_of
+from tests.support.wired import PLAIN, WiredClient, wired
 
 ROUTE = "web: {image: x, x-meshswarm: {http: %s}}"
 LABELS = 'web: {image: x, labels: ["traefik.http.routers.r.rule=Host(`a.test`)"]}'
@@ -150,3 +154,26 @@ def test_a_filter_narrows_the_tables_that_have_its_key(user: User) -> None:
     user.run("entry", "ls", "-o", "json", "--filter", "hosts=b.test")
     found = json.loads(user.out)
     assert (["shop_b"], nodes) == ([row["service"] for row in found["routes"]], found["nodes"])
+
+
+@pytest.mark.parametrize(
+    ("port", "reason", "advice"),
+    [
+        (80, "Address already in use", "`ss -lnp --tcp sport = 80` shows who has the port"),
+        (443, "Permission denied", "`sysctl net.ipv4.ip_unprivileged_port_start=443`"),
+    ],
+)
+def test_a_node_without_a_port_of_the_entry_is_not_named_for_dns(
+    user: User, port: int, reason: str, advice: str
+) -> None:
+    problem = about_closed_port(port, Protocol.TCP, ENTRY, reason)
+    unrelated = about_closed_port(8080, Protocol.TCP, "web", reason)
+    closed = evolve(PLAIN, address="192.0.2.2", problems=(problem,))
+    user.client = WiredClient(wired(evolve(PLAIN, problems=(unrelated,)), closed))
+    user.enable()
+    view = user.client.view
+    listed = document(view, dict.fromkeys(view.nodes, EntryStatus()), 0)
+    states = [(row["state"], row["message"]) for row in listed["nodes"]]
+    assert [("serving", ""), ("waiting", problem)] == states
+    assert [PLAIN.address] == listed["addresses"]
+    assert problem.endswith(advice)

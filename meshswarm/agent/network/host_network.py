@@ -20,7 +20,7 @@ from meshswarm.agent.network.survey import Survey
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.ids import TaskId
-from meshswarm.model.network import Wire
+from meshswarm.model.network import Wire, about_closed_port
 from meshswarm.network import open_requests
 from meshswarm.network.devices import WIRE
 from meshswarm.network.endpoints import Endpoint
@@ -133,11 +133,7 @@ class HostNetwork:
             return
         owners = {(one.port, one.protocol): one.service for one in self._ingresses}
         for (port, protocol), reason in self._taken.items():
-            yield (
-                f"it cannot listen on port {port}/{protocol.value} for "
-                f"{owners.get((port, protocol), 'names')} ({reason}): "
-                f"`ss -lnp --{protocol.value} sport = {port}` shows who has the port"
-            )
+            yield about_closed_port(port, protocol, owners.get((port, protocol), "names"), reason)
 
     async def open_requests(self, task: Endpoint) -> int:
         """Return how many requests a task of this node is answering. Raises `OSError`."""

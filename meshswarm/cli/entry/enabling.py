@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.cli.entry.deploying import left_outside, problems_after
 from meshswarm.cli.entry.option_values import AUTHORITIES
-from meshswarm.cli.entry.overview import TABLES
+from meshswarm.cli.entry.overview import TABLES, closed_port
 from meshswarm.cli.messages import say
 from meshswarm.cli.options import Options
 from meshswarm.cli.output import show
@@ -60,8 +60,13 @@ async def put_entry(
         raise
     for problem in await problems_after(client, {ENTRY, *view.service_ids}):
         say(f"warning: {problem}")
+    nodes = (await client.read(*TABLES)).sorted_nodes()
+    closed = {node.name: problem for node in nodes if (problem := closed_port(node, settings))}
+    for name, problem in closed.items():
+        say(f"warning: {name}: {problem}")
+    who = "not every node" if closed else "every node"
     say(
-        f"every node answers on ports {settings.http_port} and {settings.https_port}; "
+        f"{who} answers on ports {settings.http_port} and {settings.https_port}; "
         "`meshswarm entry ls` shows the addresses for DNS"
     )
 

@@ -16,6 +16,7 @@ from meshswarm.entry.labels import Router, site_of
 from meshswarm.entry.routing import Routed, route, sources_of
 from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus
+from meshswarm.model.network import Protocol
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
@@ -73,7 +74,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
     entry, is_enabled = view.http_entries.get(ENTRY), ENTRY in view.service_ids
     settings = entry.settings if entry else EntrySettings()
     parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
-    nodes = [node_row(node, statuses) for node in view.sorted_nodes() if is_enabled]
+    nodes = [node_row(node, statuses, settings) for node in view.sorted_nodes() if is_enabled]
     wanted = orders.wanted_names(parts if is_enabled else (), settings)
     return {
         "enabled": is_enabled,
@@ -107,9 +108,18 @@ def listings(whole: Mapping[str, Any]) -> list[Listing]:
     return [Listing(columns=one, rows=whole[key]) for key, one in _COLUMNS.items() if whole[key]]
 
 
-def node_row(node: Node, statuses: Statuses) -> Row:
+def closed_port(node: Node, settings: EntrySettings) -> str:
+    """Return why a working node cannot listen on one of the entry's ports; empty if it can."""
+    ports = (settings.http_port, settings.https_port) if carries_traffic(node) else ()
+    problems = (node.description.wire.port_problem(port, Protocol.TCP) for port in ports)
+    return next(filter(None, problems), "")
+
+
+def node_row(node: Node, statuses: Statuses, settings: EntrySettings) -> Row:
     """Return how the node answers on the entry's ports."""
-    if (status := statuses.get(node.id)) is not None:
+    if problem := closed_port(node, settings):
+        state, message = "waiting", problem
+    elif (status := statuses.get(node.id)) is not None:
         state, message = "waiting" if status.obstacle else "serving", status.obstacle
     elif not carries_traffic(node):
         state, message = "down", ""
