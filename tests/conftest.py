@@ -3,14 +3,14 @@
 import asyncio
 import inspect
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from typing import Any
 
 import hypothesis
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-from tests.support import docker_engine, http_entry, rig
+from tests.support import browser, docker_engine, http_entry, rig
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
 hypothesis.settings.register_profile("ci", max_examples=300, deadline=None, derandomize=True)
@@ -26,6 +26,13 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
     asyncio.run(pyfuncitem.obj(**arguments), debug=True)
     return True
+
+
+@pytest.fixture(scope="session")
+def chromium() -> Iterator[str]:
+    """The one browser of all tests with the marker `browser`."""
+    with browser.running_chromium() as address:
+        yield address
 
 
 class ByHosts(LoadScopeScheduling):
@@ -83,3 +90,5 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         rig.require(engines=True)
     if item.get_closest_marker("traefik"):
         http_entry.require()
+    if item.get_closest_marker("browser"):
+        browser.require()

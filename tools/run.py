@@ -37,8 +37,8 @@ tests, which mostly wait. `sim --minutes N` looks for new seeds."""
 IDEAL_SEEDS = "1..250"
 """The runs of CI in which only controllers and agents are in question; each takes a second."""
 
-ALONE = "docker or chaos or engines or traefik"
-"""The tests that need an engine, whole hosts or Traefik, and have them for themselves."""
+ALONE = "docker or chaos or engines or traefik or browser"
+"""The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
 
 QUICK = f"not ({ALONE} or slow)"
 

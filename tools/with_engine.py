@@ -27,6 +27,7 @@ PACKAGES = {
     "conntrack": "conntrack",
     "musl-gcc": "musl-tools",
     "pebble": "pebble",
+    "chromium": "chromium",
     "docker-registry": "docker-registry",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",

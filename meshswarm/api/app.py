@@ -7,6 +7,7 @@ from starlette.responses import JSONResponse, Response
 
 from meshswarm.api import health
 from meshswarm.api.backend import Backend
+from meshswarm.api.dashboard import routes as dashboard
 from meshswarm.api.docker import routes as docker
 from meshswarm.api.exchange import refusal
 from meshswarm.errors import MeshswarmError
@@ -17,6 +18,7 @@ def make_app(backend: Backend) -> Starlette:
     app = Starlette(
         routes=[
             *health.ROUTES,
+            *dashboard.ROUTES,
             *docker.ROUTES,
         ],
         exception_handlers={MeshswarmError: _refused, HTTPException: _unrouted, Exception: _failed},

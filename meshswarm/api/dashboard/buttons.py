@@ -1,0 +1,90 @@
+"""Describe buttons. Each stands for one command of the command line, and posts to `/ui/do/VERB`."""
+
+import shlex
+from collections.abc import Mapping
+
+from attrs import Factory, field, frozen
+
+from meshswarm.model.access import Access, AccessRole
+
+
+@frozen(kw_only=True)
+class Button:
+    """A button, as the macro `button` of `parts.html` draws it."""
+
+    verb: str
+    label: str
+    command: str
+    """The command that does the same. With `number`, it ends in that number."""
+    fields: Mapping[str, str] = field(default=Factory(dict), hash=False)
+    role: AccessRole = AccessRole.DEPLOY
+    stack: str | None = None
+    """The stack that the button changes; None for an object outside all stacks."""
+    is_advised: bool = False
+    """Whether this is the one step that helps."""
+    question: str = ""
+    """What the page asks before it posts; empty to post at once."""
+    number: str = ""
+    """The field whose number the user may change beside the question."""
+
+    def is_for(self, access: Access) -> bool:
+        """Return whether a client with this access may use the button."""
+        is_own = not access.stacks or self.stack in access.stacks
+        return access.role.includes(self.role) and is_own
+
+
+def command(*words: str) -> str:
+    """Return `meshswarm` with these arguments, quoted for a shell."""
+    return shlex.join(("meshswarm", *words))
+
+
+def service_button(
+    action: str, label: str, name: str, stack: str | None, question: str = ""
+) -> Button:
+    """Return the button for `service ACTION`: pause, resume, restart or rm."""
+    return Button(
+        verb=f"service-{action}",
+        label=label,
+        command=command("service", action, name),
+        fields={"service": name},
+        stack=stack,
+        question=question,
+    )
+
+
+def rollback_button(label: str, name: str, stack: str | None, revision: int) -> Button:
+    """Return the button that brings a service back to this revision."""
+    return Button(
+        verb="service-rollback",
+        label=label,
+        command=command("service", "rollback", name, "--to", str(revision)),
+        fields={"service": name, "to": str(revision)},
+        stack=stack,
+    )
+
+
+def scale_button(
+    label: str, name: str, stack: str | None, replicas: int, question: str = ""
+) -> Button:
+    """Return the button that sets the number of replicas. With a question, the user chooses it."""
+    return Button(
+        verb="service-scale",
+        label=label,
+        command=command("service", "scale", f"{name}={replicas}"),
+        fields={"service": name, "replicas": str(replicas)},
+        stack=stack,
+        question=question,
+        number="replicas" if question else "",
+    )
+
+
+def node_button(action: str, label: str, name: str, question: str = "") -> Button:
+    """Return the button for `node ACTION`: pause, drain or activate."""
+    return Button(
+        verb=f"node-{action}",
+        label=label,
+        command=command("node", action, name),
+        fields={"node": name},
+        role=AccessRole.ADMIN,
+        question=question,
+    )
