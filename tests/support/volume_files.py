@@ -19,6 +19,9 @@ def fill(folder: Path) -> None:
     os.setxattr(small, "user.note", b"\0\xff")
     (folder / "hard").hardlink_to(small)
     (folder / "soft").symlink_to("/nowhere")
+    for name in (b"\xff\xfe", b"--help", b"back\\slash", b".wh.big", b"meshswarm-backup.json"):
+        (folder / os.fsdecode(name)).write_bytes(name)
+    os.chown(folder / "--help", 3_000_000, 2_000_000_000)
     os.mkfifo(folder / "pipe")
     with (folder / "holes").open("wb") as file:
         file.seek(4 << 20)

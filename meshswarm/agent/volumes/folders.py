@@ -4,13 +4,17 @@ Unlike the engine's archive API, tar keeps extended attributes, holes and exact 
 only into empty folders, where no link of an earlier archive can lead it outside.
 """
 
+import fcntl
 import os
+import re
 import shutil
 import socket
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Unavailable
 
 _TAR = (
     "tar",
@@ -27,6 +31,8 @@ FILES_CHANGED = 1
 
 QUOTED_BYTES = 400
 
+_SHRUNK = re.compile(rb".*?tar: (.*): File shrank by [0-9]+ bytes?; padding with zeros$")
+
 
 def is_possible() -> bool:
     """Return whether this process may give files to any owner, and the host has GNU tar."""
@@ -36,7 +42,10 @@ def is_possible() -> bool:
 
 
 def pack(folder: Path, is_still: bool, output: socket.socket) -> None:
-    """Write the folder's archive to `output`. If it `is_still`, no file may change meanwhile."""
+    """Write the folder's archive to `output`. If it `is_still`, no file may change meanwhile.
+
+    :raises Unavailable: if a file shrinks while it is read, since tar fills it up with zeros.
+    """
     options = ("--create", "--format=posix", "--sparse", "--warning=no-file-ignored")
     fine = 0 if is_still else FILES_CHANGED
     _run(*_TAR, *options, f"--directory={folder}", ".", stdout=output.fileno(), fine=fine)
@@ -55,15 +64,45 @@ def unpack(folder: Path, source: socket.socket) -> None:
 
 def replace(folder: Path, staged: Path) -> None:
     """Give the folder the content of `staged`. Hard links make this fast and repeatable."""
-    empty(folder)
-    is_same_disk = folder.stat().st_dev == staged.stat().st_dev
-    _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder))
+    with _locked(folder) as lock:
+        _delete_files(folder, lock)
+        _reset(folder)
+        is_same_disk = folder.stat().st_dev == staged.stat().st_dev
+        _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder), stdin=lock)
     sync(folder)
 
 
 def empty(folder: Path) -> None:
     """Delete everything in the folder."""
-    _run("find", f"{folder}/", "-mindepth", "1", "-delete")
+    with _locked(folder) as lock:
+        _delete_files(folder, lock)
+
+
+def _delete_files(folder: Path, lock: int) -> None:
+    _run("find", f"{folder}/", "-mindepth", "1", "-delete", stdin=lock)
+
+
+def _reset(folder: Path) -> None:
+    """Drop the folder's setgid bit and attributes, which new files would inherit."""
+    folder.chmod(0o700)
+    for name in os.listxattr(folder):
+        if name.startswith(("user.", "trusted.", "system.posix_acl_")):
+            os.removexattr(folder, name)
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[int]:
+    """Wait for the volume's lock, and yield it for programs to hold as their standard input.
+
+    A program outlives a node that is killed. Without the lock, it could delete files that the next
+    attempt has restored. The lock is on the parent folder, which containers cannot reach.
+    """
+    lock = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield lock
+    finally:
+        os.close(lock)
 
 
 def sync(folder: Path) -> None:
@@ -91,6 +130,13 @@ def _run(
             if b"No space left" in line or b"Wrote only" in line:
                 process.kill()  # tar would go on to the end of the archive
                 raise Conflict("the disk is full")
+            if shrunk := _SHRUNK.match(line):
+                process.kill()
+                name = shrunk[1].decode(errors="replace")[-QUOTED_BYTES:]
+                raise Unavailable(
+                    f"the file {name} shrank while it was read",
+                    hint="try again, or stop the volume's tasks for the backup with --stop",
+                )
             said = f"{said} {line.decode(errors='replace')}".strip()[:QUOTED_BYTES]
     if process.returncode not in (0, fine):
         raise Conflict(said or f"{argv[0]} ended with code {process.returncode}")
