@@ -4,6 +4,7 @@ import os
 import secrets
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import docker
 import pytest
@@ -11,9 +12,11 @@ import pytest
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.sending import sent, verified
+from meshswarm.agent.volumes.steps import MOVE_LABEL, Step
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.requests import Chunk
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from tests.support.docker_engine import require
 from tests.support.volume_files import facts_of, fill
 
@@ -91,6 +94,33 @@ async def test_a_changed_or_unfinished_stream_is_refused(pair: Pair) -> None:
     chunks[3] = Chunk(None, (bytes(len(chunks[3].payloads[0])),))
     with pytest.raises(Unavailable, match="differs"):
         await pair.receive(chunks)
+
+
+async def test_a_move_does_not_end_if_an_earlier_volume_was_pruned_meanwhile(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = f"{pair.new}-1", f"{pair.new}-2"
+
+    async def receive(name: str) -> None:
+        await pair.data.create(name, {MOVE_LABEL: "m"})
+        if name == second:
+            await pair.data.remove(first)
+
+    move = VolumeTransfer(
+        id="m",
+        kind=TransferKind.MOVE,
+        names=(first, second),
+        source=NodeId("n2"),
+        target=NodeId("n1"),
+        phase=TransferPhase.COPYING,
+    )
+    step = Step(move, pair.data, AsyncMock(), AsyncMock())
+    monkeypatch.setattr(step, "_receive", receive)
+    try:
+        with pytest.raises(Unavailable, match=f"copy of {first} was removed"):
+            await step.take()
+    finally:
+        await pair.data.remove(second)
 
 
 async def test_a_full_disk_is_a_lasting_failure(pair: Pair) -> None:

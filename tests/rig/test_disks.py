@@ -1,11 +1,12 @@
 """Volumes, `prune` and a full disk, on two hosts with engines. The tests build on each other."""
 
+import itertools
 import json
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
@@ -140,6 +141,28 @@ def test_a_full_node_says_so_and_only_starts_tasks_whose_image_it_has(user: User
     assert "too little disk space for the image" in user.run("why shop_db")
     filler.unlink()
     eventually(lambda: user.low_nodes() == [])
+
+
+def test_a_volume_is_saved_from_a_disk_that_takes_no_new_file(user: User) -> None:
+    root, saved = user.hosts.engines["b"].folder / "data", user.hosts.folder / "saved.tar"
+    disk = os.statvfs(root)
+
+    def allow_files(count: int) -> None:
+        subprocess.run(["mount", "-o", f"remount,nr_inodes={count}", root], check=True)
+
+    allow_files(disk.f_files - disk.f_ffree + 100)
+    fillers = root / "fillers"
+    fillers.mkdir()
+    try:
+        with suppress(OSError):
+            for number in itertools.count():
+                (fillers / str(number)).touch()
+        user.run(f"volume backup shop_data {saved}")
+    finally:
+        allow_files(disk.f_files)
+        shutil.rmtree(fillers)
+    content = subprocess.check_output(["tar", "-xOf", saved, "./f"])
+    assert content == (root / "volumes/shop_data/_data/f").read_bytes()
 
 
 def test_a_deploy_between_the_question_and_the_answer_loses_nothing(

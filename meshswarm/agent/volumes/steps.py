@@ -4,11 +4,12 @@
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from meshswarm import codec
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.sending import SILENCE_S, Description, verified
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.volume_transfer import (
@@ -47,6 +48,8 @@ class Step:
         work = self._move if self._row.kind is TransferKind.MOVE else self._restore
         for name in self._row.names:
             await work(name)
+        if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
+            await self._check_received()
 
     async def _move(self, name: str) -> None:
         match self._row.phase:
@@ -55,7 +58,7 @@ class Step:
             case TransferPhase.COPYING:
                 await self._receive(name)
             case TransferPhase.CLEANING:
-                await self._data.remove(name)
+                await self._delete(name)
             case _:
                 await self._discard(name)
 
@@ -91,6 +94,12 @@ class Step:
         async with link.stream(SEND, name) as chunks:
             await self._data.write(name, verified(chunks, self._count))
 
+    async def _check_received(self) -> None:
+        """No container holds the new volumes yet, so `docker volume prune` may have taken one."""
+        for name in self._row.names:
+            if not await self._is_ours(name):
+                raise Unavailable(f"the new copy of {name} was removed on {self._data.node_name}")
+
     def _count(self, size_bytes: int) -> None:
         self.size_bytes += size_bytes
 
@@ -100,8 +109,12 @@ class Step:
         if await self._is_ours(name):
             if await self._data.check_unused(name, may_run=True):
                 raise self._taken(name)
+            await self._delete(name)
+
+    async def _delete(self, name: str) -> None:
+        with suppress(NotFound):
             await self._data.empty(name)  # an engine on a full disk cannot remove volumes
-            await self._data.remove(name)
+        await self._data.remove(name)
 
     async def _is_ours(self, name: str) -> bool:
         return (await self._data.labels(name) or {}).get(MOVE_LABEL) == self._row.id

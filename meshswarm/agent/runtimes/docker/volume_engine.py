@@ -5,6 +5,7 @@ never runs. All calls block.
 """
 
 import io
+import os
 import posixpath
 import secrets
 import socket
@@ -14,6 +15,9 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from pathlib import Path
+
+from docker import errors
+from docker.transport import UnixHTTPAdapter
 
 from meshswarm.agent.runtimes.docker.container_spec import own_labels
 from meshswarm.agent.runtimes.docker.engine import Engine
@@ -25,6 +29,9 @@ HELPER_LABEL = "meshswarm.volume_helper"
 HELPER_IMAGE = "meshswarm-volume-helper:empty"
 FOLDER = "volume"
 PIECE_BYTES = 256 << 10
+
+FULL_BYTES = 1 << 20
+"""File systems refuse new folders a little before their last block is used."""
 
 
 class VolumeEngine(Engine):
@@ -66,11 +73,20 @@ class VolumeEngine(Engine):
         """Return the folder of all volumes, if this process sees it as containers do.
 
         Only a new volume proves that: the engine may be on another host with the same paths.
+        A full disk takes no new volume, and then its data must be saved and moved all the more.
         """
         with self._changes(Reason.MOUNT_FAILED) as client:
-            if {"name=userns", "name=rootless"} & set(client.info().get("SecurityOptions") or ()):
+            info = client.info()
+            if {"name=userns", "name=rootless"} & set(info.get("SecurityOptions") or ()):
                 return None
-            probe = client.create_volume(labels={HELPER_LABEL: self._owner})
+            try:
+                probe = client.create_volume(labels={HELPER_LABEL: self._owner})
+            except errors.APIError as error:
+                root = Path(info["DockerRootDir"], "volumes")
+                is_here = isinstance(client.get_adapter(client.base_url), UnixHTTPAdapter)
+                if is_here and "no space left" in str(error) and _is_full(root):
+                    return root
+                raise
         try:
             folder = Path(probe["Mountpoint"])
             return folder.parent.parent if posixpath.isdir(folder) else None
@@ -128,6 +144,15 @@ class VolumeEngine(Engine):
             yield name
         finally:
             self.remove(name)
+
+
+def _is_full(folder: Path) -> bool:
+    """Return whether this process sees the folder, on a disk without free blocks or inodes."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError:
+        return False
+    return disk.f_bavail * disk.f_frsize < FULL_BYTES or (disk.f_files > 0 and disk.f_favail < 2)
 
 
 def _root_of(head: bytes) -> bytes:
