@@ -14,7 +14,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.store.transfer_rows import name_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import names_on, places_of, slot_of
+from meshswarm.store.volume_rows import names_on, places_of, refuse_slot, slot_of
 
 
 @frozen(kw_only=True)
@@ -58,6 +58,7 @@ def holder_of(view: View, volume: str) -> NodeId:
     mounts = (mount for one in view.services.values() for mount in one.spec.task.mounts)
     if any(mount.source == volume and is_shared(mount) for mount in mounts):
         raise Invalid(f"{volume} keeps no data on a node, so its tasks can start on any of them")
+    refuse_slot(view, volume)
     raise NotFound(
         f"no task has used a volume {volume}",
         hint="meshswarm volume ls; for a volume that you made by hand, add --from NODE",

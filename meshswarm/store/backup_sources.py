@@ -7,7 +7,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import BackupSource, BackupSpec
 from meshswarm.store.transfer_rows import name_of, tasks_using, title_of, transfer_using
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import places_of
+from meshswarm.store.volume_rows import places_of, refuse_slot
 
 
 def holders(view: View, volume: str) -> list[NodeId]:
@@ -26,6 +26,7 @@ def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId
     """Return the named node, or the only one with the volume. Users name one with `option`."""
     found = [view.find_node(named).id] if named else holders(view, volume)
     if not found:
+        refuse_slot(view, volume)
         raise NotFound(
             f"no task has used a volume {volume}; if that is its name, say its node with {option}",
             hint="meshswarm volume ls",

@@ -1,11 +1,15 @@
 """Find the row that remembers the volumes of a task's slot, and read it."""
 
+from meshswarm.errors import NotFound
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.placeholders import partly_filled
 from meshswarm.store.view import View
+
+RESTORED = "restored"
+"""The slot of a row that leads the next user of a restored volume to its node."""
 
 
 def owner_of(view: View, service: Service) -> str:
@@ -46,6 +50,14 @@ def places_of(held: HeldVolumes) -> dict[str, NodeId]:
     """Return the node that has each named volume of the slot."""
     here = {} if held.node_id is None else dict.fromkeys(held.names, held.node_id)
     return {**held.elsewhere, **here}
+
+
+def refuse_slot(view: View, name: str) -> None:
+    """Raise `NotFound` if the name is that of a slot, which `volume ls` shows first."""
+    if (held := view.held_volumes.get(name)) and (volumes := sorted(places_of(held))):
+        raise NotFound(
+            f"{name} is a slot, not a volume", hint=f"name one of its volumes: {', '.join(volumes)}"
+        )
 
 
 def names_on(held: HeldVolumes, node_id: NodeId) -> frozenset[str]:

@@ -1,6 +1,7 @@
 """What `prune` chooses, what a manager refuses, and the question before a removal."""
 
 import io
+from functools import partial
 
 import pytest
 from attrs import evolve
@@ -11,7 +12,8 @@ from meshswarm.cli.disks.prune_plan import unused
 from meshswarm.cli.disks.volume_copies import Copies
 from meshswarm.cluster.node_methods.method import NodeCall
 from meshswarm.cluster.node_methods.table import METHODS
-from meshswarm.errors import Conflict, Denied, MeshswarmError
+from meshswarm.control.move_plan import holder_of
+from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
@@ -24,11 +26,13 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.apply import apply_command
+from meshswarm.store.backup_sources import node_with
 from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.disk_needs import Needs
 from meshswarm.store.transfer_commands import BeginTransfer
 from meshswarm.store.view import View
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
+from meshswarm.store.volume_rows import RESTORED
 from tests.control.test_low_disks import two_nodes
 from tests.support.fake_cluster import then, with_task
 
@@ -167,6 +171,21 @@ def test_the_list_tells_a_missing_volume_from_a_silent_node() -> None:
     assert rows({}) == [(None, "unused")]
     assert rows({N1: []}) == [(None, "missing")]
     assert rows({N1: [volume("data-n1")], N2: [volume("forgotten")]}) == [(5, "unused")] * 2
+
+
+def test_a_restored_volume_is_listed_without_a_service() -> None:
+    hold = HoldVolumes(service="data", slot=RESTORED, node_id=N1, names=("data",), placed_at=0)
+    copies = Copies(then(two_nodes(), hold), {N1: [volume("data")]})
+    assert [(row["name"], row["service"]) for row in copies.listing().rows] == [("data", "")]
+    assert [copies.document(one)["slots"] for one in copies.named("data")] == [[]]
+
+
+def test_a_slot_from_the_list_is_not_taken_for_a_volume() -> None:
+    view = held(two_nodes(), "data", "dumps")
+    for find in (holder_of, partial(node_with, named=None, option="--node")):
+        with pytest.raises(NotFound, match="is a slot") as refusal:
+            find(view, "gone.1")
+        assert refusal.value.hint == "name one of its volumes: data, dumps"
 
 
 def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.disk_needs import Needs, claims, engine_name, tasks_with
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import names_on, places_of, slot_of
+from meshswarm.store.volume_rows import RESTORED, names_on, places_of, slot_of
 
 Stored = Mapping[NodeId, Sequence[Item]]
 """The volumes of the nodes that answered."""
@@ -67,7 +67,9 @@ class Copies:
             "path": item.path if item else None,
             "created_at": instant(item.created_at_ms) if item else None,
             "created_by_cluster": item.is_own if item else None,
-            "slots": [self._slot_name(held, copy.node_id) for held in copy.slots],
+            "slots": [
+                self._slot_name(held, copy.node_id) for held in copy.slots if held.slot != RESTORED
+            ],
             "since": instant(min(bound, default=0)),
             "last_used_at": _last_use(list(tasks_with(view, copy.node_id, copy.name))),
             "used_by": claims(view, copy.node_id, copy.name),
@@ -99,7 +101,7 @@ class Copies:
 
     def row(self, held: HeldVolumes | None, node_id: NodeId, names: list[str]) -> Row:
         """Return the row of a slot's volumes on a node, or of one volume without a slot."""
-        view, service = self._view, held.service if held else ""
+        view, service = self._view, held.service if held and held.slot != RESTORED else ""
         copies = [self._copies[engine_name(view, node_id, name), node_id] for name in names]
         sizes = {one.name: one.item.size_bytes if one.item else None for one in copies}
         last = held if held and held.node_id == node_id else None
@@ -142,6 +144,8 @@ class Copies:
         return total, "needed" if held.unnamed_of in self._view.services else "unused"
 
     def _slot_name(self, held: HeldVolumes, node_id: NodeId) -> str:
+        if held.slot == RESTORED:
+            return held.service
         slot = held.slot if held.slot.isdecimal() else node_name(self._view, node_id)
         return f"{held.service}.{slot}"
 

@@ -23,7 +23,7 @@ from meshswarm.store.transfer_commands import (
 )
 from meshswarm.store.transfer_rows import name_of, tasks_using, title_of, transfer_using, unfinished
 from meshswarm.store.view import Table, View
-from meshswarm.store.volume_rows import places_of
+from meshswarm.store.volume_rows import RESTORED, places_of
 
 Effects = tuple[tuple[str, str], ...]
 
@@ -185,7 +185,7 @@ def _bind_restored(transaction: Transaction, row: VolumeTransfer) -> None:
         if not bound_by(transaction.view, row.target, {name}):
             now_ms = transaction.view.clock_ms
             held = HeldVolumes(
-                service=name, slot="restored", node_id=row.target, names=(name,), since_ms=now_ms
+                service=name, slot=RESTORED, node_id=row.target, names=(name,), since_ms=now_ms
             )
             transaction.put_row(Table.HELD_VOLUMES, held.key, held)
 
