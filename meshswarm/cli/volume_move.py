@@ -212,7 +212,7 @@ def moves(
                 Column("TO", "to", is_kept=True),
                 Column("PHASE", "phase", is_kept=True),
                 Column("STARTED", "started", is_wide=True),
-                Column("MESSAGE", "message"),
+                Column("MESSAGE", "message", is_note=True),
             ),
             rows=[transfer_row(view, row) for row in rows],
         )

@@ -10,6 +10,7 @@ from meshswarm import codec
 from meshswarm.cli.disks import pruning
 from meshswarm.cli.disks.prune_plan import unused
 from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cli.volume_backup.restoring import left_on
 from meshswarm.cluster.node_methods.method import NodeCall
 from meshswarm.cluster.node_methods.table import METHODS
 from meshswarm.control.move_plan import holder_of
@@ -186,6 +187,11 @@ def test_a_slot_from_the_list_is_not_taken_for_a_volume() -> None:
         with pytest.raises(NotFound, match="is a slot") as refusal:
             find(view, "gone.1")
         assert refusal.value.hint == "name one of its volumes: data, dumps"
+
+
+def test_a_restore_knows_which_volumes_are_left_on_the_lost_node() -> None:
+    view = held(two_nodes(), "data", "dumps")
+    assert (left_on(view, N1, "data"), left_on(view, N1, "other")) == (["dumps"], [])
 
 
 def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:

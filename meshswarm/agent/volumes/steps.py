@@ -123,7 +123,8 @@ class Step:
         node = self._data.node_name
         return Conflict(
             f"{node} has a volume {name} already",
-            hint=f"if nobody needs its data, run `docker volume rm {name}` on {node}",
+            hint=f"if nobody needs its data: `meshswarm volume rm {name} --node {node} --force`, "
+            "or `docker volume rm` there for a volume made by hand",
         )
 
 

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from meshswarm import codec
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.cli.messages import say
+from meshswarm.cli.messages import listed, say
 from meshswarm.cli.rows import instant
 from meshswarm.cli.volume_backup.kept import ANSWER_S, keepers, streamed
 from meshswarm.cli.volume_backup.saving import TABLES, progress
@@ -29,6 +29,7 @@ from meshswarm.store.backup_sources import holders, is_lost, node_with
 from meshswarm.store.transfer_commands import BeginTransfer
 from meshswarm.store.transfer_rows import name_of
 from meshswarm.store.view import View
+from meshswarm.store.volume_rows import names_on
 from meshswarm.volume_backup_file import PIECE_BYTES, Note, Unpacker
 
 
@@ -117,6 +118,17 @@ async def restore_from(
         say("interrupted: the cluster completes the restore; `meshswarm volume moves` shows it")
         raise
     say(f"restored {volume} on {name_of(view, target)}")
+    if lost is not None and (others := left_on(view, lost, volume)):
+        say(
+            f"warning: its tasks also need {listed(others)} from {name_of(view, lost)}, and wait "
+            f"until you restore that with --node {name_of(view, target)} or use `volume forget`"
+        )
+
+
+def left_on(view: View, node_id: NodeId, volume: str) -> list[str]:
+    """Return the node's other volumes of the slots that have this volume there."""
+    slots = (names_on(held, node_id) for held in view.held_volumes.values())
+    return sorted({name for names in slots if volume in names for name in names} - {volume})
 
 
 async def _stage(link: NodeLink, upload: Upload, pieces: AsyncGenerator[bytes, None]) -> Note:
