@@ -36,7 +36,6 @@ OF_OTHERS: Mapping[str, str] = {
 
 _ADD_NODE = "`meshswarm cluster token create` prints the command with which a host joins"
 _IMAGES = "images stay with each host's engine: run `docker image ls` there"
-_VOLUMES = "volumes stay with the engine of their host: run `docker volume {}` there"
 
 ADVICE: Mapping[str, str] = {
     "ls": "meshswarm stack ls; meshswarm service ls; meshswarm node ls",
@@ -49,10 +48,7 @@ ADVICE: Mapping[str, str] = {
     "network inspect": "`meshswarm network ls -o json` has the details of all networks",
     "network rm": "a network is removed after its last service: `meshswarm stack rm NAME`",
     "volume create": "volumes are made with the first task that uses them: `meshswarm deploy FILE`",
-    "volume inspect": _VOLUMES.format("inspect"),
-    "volume rm": _VOLUMES.format("rm"),
-    "volume prune": _VOLUMES.format("prune"),
-    "system": "each host is cleaned by itself: run `docker system prune` there, without --volumes",
+    "system": "meshswarm prune",
     "node add": _ADD_NODE,
     "join": _ADD_NODE,
     "cluster join": _ADD_NODE,

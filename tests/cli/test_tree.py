@@ -223,7 +223,7 @@ def test_a_prompt_hangs_no_longer_than_a_second(monkeypatch: pytest.MonkeyPatch)
         ("rollback", "meshswarm service rollback"),
         ("inspect", "meshswarm service inspect SERVICE; meshswarm node inspect NODE"),
         ("stats", "meshswarm top"),
-        ("volume rm", "volumes stay with the engine of their host: run `docker volume rm` there"),
+        ("system prune", "meshswarm prune"),
         ("service exec", "meshswarm exec"),
         ("service create", "meshswarm deploy FILE"),
         ("swarm", "meshswarm cluster init --help"),
