@@ -101,7 +101,7 @@ def inspect_volumes(
     size_timeout: SizeTimeout = SIZES_S,
     output: Output = None,
 ) -> None:
-    """Show the size, path and users of volumes, on each node that has them.
+    """Show the size, path and users of volumes on each node.
 
     Example: `meshswarm volume inspect shop_data`
     """
