@@ -19,7 +19,6 @@ RECURSIONS = ("enabled", "disabled", "writable", "readonly")
 
 _NO_EFFECT = ("rw", "cached", "delegated", "consistent")
 _OPTIONS = ("ro", "rw", "z", "Z", "nocopy", *PROPAGATIONS)
-_ONLY_FOR = {"bind": MountKind.BIND, "volume": MountKind.VOLUME, "tmpfs": MountKind.TMPFS}
 
 
 def mounts(cursor: Cursor) -> tuple[tuple[Mount, Cursor], ...]:
@@ -157,7 +156,7 @@ def _long(cursor: Cursor) -> Mount | None:
     if long is None or missing or "type" not in long.values or "target" not in long.values:
         return None
     kind, where = long.get("type"), long.get("target")
-    for key, only in _ONLY_FOR.items():
+    for key, only in KINDS.items():
         if key in long.places and only is not kind:
             long.at(key).cannot_run(f"is for `type: {key}`, and this is `type: {kind.value}`")
     source = _source(long, kind)
@@ -173,7 +172,7 @@ def _long(cursor: Cursor) -> Mount | None:
         no_copy=_of(volume, "nocopy", False),
         size_bytes=_of(tmpfs, "size", 0),
         mode=_of(tmpfs, "mode", None),
-        subpath=_of(volume, "subpath", ""),
+        subpath=_of(volume or long.get("image"), "subpath", ""),
         recursive=_of(bind, "recursive", "enabled"),
         labels=_labels(volume, source),
     )
@@ -199,6 +198,10 @@ def _source(long: Section, kind: MountKind) -> str | None:
             return host_path(long.at("source"), source) if source else None
         case MountKind.VOLUME:
             return source or None
+        case MountKind.IMAGE:
+            if not source:
+                long.cursor.fault("needs a `source`, the name of the image")
+            return source
         case MountKind.TMPFS:
             if source is not None:
                 long.at("source").cannot_run("a tmpfs has no source")

@@ -9,19 +9,20 @@ from meshswarm.ids import Index, NodeId, ServiceId, Version
 
 
 class MountKind(Enum):
-    """The source of a mount: a path of the host, a named volume, or memory."""
+    """The source of a mount: a path of the host, a named volume, memory, or an image."""
 
     BIND = "bind"
     VOLUME = "volume"
     TMPFS = "tmpfs"
+    IMAGE = "image"
 
 
 @frozen(kw_only=True)
 class Mount:
     """One mount of a task.
 
-    `source` is a host path (bind), a volume's full name, or None (tmpfs). A volume without a source
-    is anonymous: it exists as long as its slot stays on the node.
+    `source` is a host path (bind), a volume's full name, an image, or None (tmpfs). A volume
+    without a source is anonymous: it exists as long as its slot stays on the node.
     """
 
     kind: MountKind
@@ -49,7 +50,7 @@ class Mount:
     mode: int | None = None
     """Tmpfs only: permission bits of its root."""
     subpath: str = ""
-    """Volume only: the folder of the volume to mount; "" for the whole volume."""
+    """Volume and image: the folder to mount; "" for the whole."""
     recursive: str = "enabled"
     """Bind only: whether mounts below the source are mounted too, and are read-only too: enabled,
     disabled, writable or readonly, as in Compose."""

@@ -18,7 +18,7 @@ from meshswarm.model.task import Health, Reason, TaskState
 from tests.agent.assignments import assignment, upsert
 from tests.agent.engine_node import NAME, T1, T2, Node, docker_task, wanted
 from tests.compose.loading import in_service, loaded
-from tests.support.fake_engine import FakeEngine
+from tests.support.fake_engine import VERSION, FakeEngine
 
 FAR = "registry.test/web:1"
 
@@ -245,6 +245,7 @@ def test_mounts_have_their_folder_recursion_and_labels() -> None:
     [
         ("type: volume, source: data, target: /d, volume: {subpath: a}", "1.44", "version 26"),
         ("type: bind, source: /d, target: /d, bind: {recursive: readonly}", "1.43", "version 25"),
+        ("type: image, source: site, target: /d", "1.47", "version 28"),
     ],
 )
 def test_an_older_engine_does_not_mount_something_else(
@@ -255,7 +256,21 @@ def test_an_older_engine_does_not_mount_something_else(
     task = loaded(file).spec.services[0].task
     with pytest.raises(RuntimeFailure, match=said):
         limits.check(task, Traits(api_version=api_version))
-    limits.check(task, Traits(api_version="1.45"))
+    limits.check(task, Traits(api_version="1.48"))
+
+
+async def test_a_mounted_image_is_pulled_before_its_container_is_created(
+    engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(VERSION, "ApiVersion", "1.48")
+    file = in_service("volumes: [{type: image, source: 'site:1', target: /w, image: {subpath: a}}]")
+    mounts = loaded(file).spec.services[0].task.mounts
+    async with Node(engine, tmp_path).running(wanted(runs=docker_task(mounts=mounts))) as node:
+        await node.says(TaskState.RUNNING)
+        assert "site:1" in engine.images
+        (mount,) = engine.containers[NAME].config["HostConfig"]["Mounts"]
+    expected = {"Type": "image", "Source": "site:1", "Target": "/w", "ReadOnly": False}
+    assert expected | {"ImageOptions": {"Subpath": "a"}} == mount
 
 
 def test_labels_of_a_named_volume_are_told_where_they_belong() -> None:

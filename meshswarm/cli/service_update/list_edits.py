@@ -85,6 +85,8 @@ def _mount(text: str) -> Mount:
         raise Unfit(
             f"source={source:.80} is not a volume name; for a path of the host, use type=bind"
         )
+    if kind is MountKind.IMAGE and not source:
+        raise Unfit("type=image needs source=IMAGE")
     if kind is MountKind.TMPFS and source:
         raise Unfit("a tmpfs has no source")
     propagation = given.get("bind-propagation")

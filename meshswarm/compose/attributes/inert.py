@@ -72,9 +72,6 @@ credential_spec = mapping_of({"config": text, "file": text, "registry": text})
 
 provider = mapping_of({"type": text, "options": anything}, "type")
 
-image_options = mapping_of({"subpath": text})
-"""Reads the options of a mounted image."""
-
 
 def whole_number(cursor: Cursor) -> int:
     """Read a number without quotes. Compose ignores its fraction."""

@@ -362,10 +362,10 @@ _SERVICE: _Rows = (
 _MOUNT: _Rows = (
     _yes(
         "type",
-        choice(mounts.KINDS, later=("image", "npipe", "cluster")),
-        "bind (a path of the host), volume or tmpfs",
+        choice(mounts.KINDS, later=("npipe", "cluster")),
+        "bind (a path of the host), volume, tmpfs, or image (needs Docker 28)",
     ),
-    _yes("source", text, "The path on the host, or the name of a volume"),
+    _yes("source", text, "The path on the host, or the name of a volume or image"),
     _yes("target", written(mounts.target), "The path in the container"),
     _yes("read_only", value_types.flag, "true: read-only"),
     _yes("bind", section, "The options of a bind mount"),
@@ -396,7 +396,8 @@ _MOUNT: _Rows = (
     _yes("bind.recursive", written(mounts.recursive), "enabled, disabled, writable or readonly"),
     _yes("volume.subpath", text, "A folder of the volume"),
     _yes("volume.labels", value_types.labels, "The labels of the volume, set at creation"),
-    *_refused("image", "copy the files into the service's own image", shape=inert.image_options),
+    _yes("image", section, "The options of an image, which a node pulls by its tag if it lacks it"),
+    _yes("image.subpath", text, "A folder of the image"),
 )
 
 _LONG_LIVED = "attach container_name deploy develop extends external_links links post_start"

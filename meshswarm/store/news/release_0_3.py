@@ -8,6 +8,7 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import Reason
+from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
@@ -22,6 +23,7 @@ NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
 NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})
 NEWS |= News(attributes={ForgetVolumes: frozenset({"if_unused"})})
 NEWS |= News(attributes={RemoveMember: frozenset({"is_lost"})})
+NEWS |= News(members={MountKind: frozenset({"IMAGE"})})
 
 NEWS |= News(
     classes=frozenset({Blob, Manifest, ImageName, Image, PutImage, NameImage, RemoveImage}),

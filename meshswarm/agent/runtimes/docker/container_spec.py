@@ -396,6 +396,8 @@ def mount_of(mount: Mount) -> dict[str, Any]:
             if not mount.external:
                 options |= {"Labels": dict(mount.labels), "DriverConfig": driver}
             made |= {"Source": mount.source or "", "VolumeOptions": options}
+        case MountKind.IMAGE:
+            made |= {"Source": mount.source, "ImageOptions": {"Subpath": mount.subpath}}
         case MountKind.TMPFS:
             tmpfs = {"SizeBytes": mount.size_bytes, "Mode": mount.mode}
             made["TmpfsOptions"] = {name: n for name, n in tmpfs.items() if n}

@@ -8,6 +8,8 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from attrs import evolve
+
 from meshswarm.agent.disks.space import DiskLow
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker import descriptions, pull_policy
@@ -15,6 +17,7 @@ from meshswarm.agent.runtimes.docker.engine import Engine
 from meshswarm.agent.runtimes.docker.registries import Registries
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.model.task import Reason
+from meshswarm.model.volume import MountKind
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -88,6 +91,13 @@ class Images:
         if (refusal := pull_policy.refusal_of(assignment.spec)) is not None:
             raise refusal
         await self._pull(assignment, newer_than_s=None)
+
+    async def get_mounted(self, assignment: Assignment) -> None:
+        """Pull the missing images that the task mounts. The engine does not do that itself."""
+        for mount in assignment.spec.mounts:
+            if mount.kind is MountKind.IMAGE:
+                spec = evolve(assignment.spec, image=mount.source, platform=None)
+                await self._pull(evolve(assignment, spec=spec), newer_than_s=None)
 
     async def _pull(self, assignment: Assignment, newer_than_s: float | None) -> None:
         """Pull an image that is missing, or whose last pull began before `newer_than_s`.

@@ -11,6 +11,7 @@ from meshswarm.model.powers import forbidden_in
 from meshswarm.model.probe import HttpCheck, Probes, TcpCheck
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
+from meshswarm.model.volume import MountKind
 
 SUBPATH_SINCE = ("1.45", "26")
 """The first version of the engine's API, and of the engine, that mounts a folder of a volume."""
@@ -18,10 +19,15 @@ SUBPATH_SINCE = ("1.45", "26")
 READONLY_SINCE = ("1.44", "25")
 """The same for read-only mounts with read-only mounts below them."""
 
+IMAGE_MOUNT_SINCE = ("1.48", "28")
+"""The same for the files of an image as a mount."""
+
 
 def check(spec: TaskSpec, traits: Traits) -> None:
     """Raise `RuntimeFailure` for what this engine would ignore, and for useless probes."""
     for mount in spec.mounts:
+        if mount.kind is MountKind.IMAGE:
+            _require(traits, IMAGE_MOUNT_SINCE, f"`type: image` of {mount.target}")
         if mount.subpath:
             _require(traits, SUBPATH_SINCE, f"`subpath: {mount.subpath}` of {mount.target}")
         if mount.recursive == "readonly":

@@ -288,6 +288,7 @@ class DockerRuntime:
         task, traits = assignment.task, await self._change(self._engine.traits)
         limits.check(assignment.spec, traits)
         limits.check_powers(assignment.spec, self._forbidden)
+        await self._images.get_mounted(assignment)
         self.early.want(task.id, assignment.spec, traits)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
         config = await self._config_of(assignment, labels)
