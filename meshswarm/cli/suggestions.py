@@ -31,17 +31,16 @@ OF_OTHERS: Mapping[str, str] = {
     "stop": "meshswarm service scale SERVICE=0",
     "service stop": "meshswarm service scale SERVICE=0",
     "service top": "meshswarm top",
+    "images": "meshswarm image ls",
+    "push": "meshswarm image push IMAGE",
 }
 """Commands of other tools, with the meshswarm command that does the same."""
 
 _ADD_NODE = "`meshswarm cluster token create` prints the command with which a host joins"
-_IMAGES = "images stay with each host's engine: run `docker image ls` there"
 
 ADVICE: Mapping[str, str] = {
     "ls": "meshswarm stack ls; meshswarm service ls; meshswarm node ls",
     "inspect": "meshswarm service inspect SERVICE; meshswarm node inspect NODE",
-    "image": _IMAGES,
-    "images": _IMAGES,
     "login": "meshswarm registry login HOST",
     "logout": "meshswarm registry logout HOST",
     "network create": "networks are made with the services that use them: `meshswarm deploy FILE`",

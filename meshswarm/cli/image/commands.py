@@ -46,7 +46,7 @@ def push(
         bool, typer.Option("--detach", "-d", help="Return once two nodes have the image.")
     ] = False,
 ) -> None:
-    """Send images from your Docker engine to the nodes, and print their digests.
+    """Send images from your engine to the nodes, and print their digests.
 
     Only missing layers travel, and an interrupted push goes on where it stopped. Later deploys run
     the pushed image under this name, and ask no registry for it.
@@ -89,7 +89,7 @@ def ls(
     stale: Stale = False,
     output: Output = None,
 ) -> None:
-    """List the images that were pushed or built, and the services that use them.
+    """List pushed and built images, and the services that use them.
 
     Example: `meshswarm image ls --filter state=current`
     """
