@@ -1,4 +1,4 @@
-"""The nightly job in the manual backs the cluster up, and keeps the last files."""
+"""The jobs in the manual back the cluster up, keep the last files, and try a restore."""
 
 import re
 import shlex
@@ -16,28 +16,28 @@ pytestmark = pytest.mark.slow
 PAGE = Path(__file__).parents[2] / "meshswarm" / "docs" / "backup.md"
 
 
-def job_of_the_page(backups: Path, state: Path) -> dict[str, Any]:
-    """The page's Compose file for a plain process, which has no mounts; it keeps two files."""
+def jobs_of_the_page(backups: Path, state: Path) -> dict[str, Any]:
+    """The page's Compose file for plain processes, which have no mounts; it keeps two files."""
     (text,) = re.findall(r"^```yaml\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
     project: dict[str, Any] = yaml.safe_load(text)
-    job = project["jobs"]["backup"]
-    script = job["command"][2]
-    for old, new in (
+    replacements = (
         ("meshswarm ", f"{shlex.join(command())} "),
         ("/run/secrets", "$$MESHSWARM_SECRETS_DIR"),
         ("/backups", str(backups)),
         ("tail -n +8", "tail -n +3"),
-    ):
-        assert old in script
-        script = script.replace(old, new)
-    job["command"][2] = script
-    del job["image"], job["volumes"], project["volumes"]
-    job["x-meshswarm"] = {"runtime": "process"}
-    job["environment"] = {"XDG_STATE_HOME": str(state)}
+    )
+    assert all(old in text for old, _ in replacements)
+    for job in project["jobs"].values():
+        for old, new in replacements:
+            job["command"][2] = job["command"][2].replace(old, new)
+        del job["image"], job["volumes"]
+        job["x-meshswarm"] = {"runtime": "process"}
+        job["environment"] = {"XDG_STATE_HOME": str(state)}
+    del project["volumes"]
     return project
 
 
-def test_the_nightly_job_of_the_manual_works(tmp_path: Path) -> None:
+def test_the_scheduled_jobs_of_the_manual_work(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     backups.mkdir()
     with dev_cluster(tmp_path) as dev:
@@ -47,9 +47,14 @@ def test_the_nightly_job_of_the_manual_works(tmp_path: Path) -> None:
         phrase.write_text("correct horse\n")
         dev.run("secret", "create", "backup_context", str(access))
         dev.run("secret", "create", "backup_passphrase", str(phrase))
-        dev.deploy(yaml.safe_dump(job_of_the_page(backups, tmp_path / "state")))
+        dev.deploy(yaml.safe_dump(jobs_of_the_page(backups, tmp_path / "state")))
         for _ in range(3):
             dev.run("job", "run", "t_backup")
         newest, _ = sorted(backups.iterdir(), reverse=True)
         verify = ("cluster", "backup", "--verify", str(newest), f"--passphrase-file={phrase}")
-        assert ("2", "1") == tuple(str(dev.rows(*verify)[key]) for key in ("secrets", "jobs"))
+        assert ("2", "2") == tuple(str(dev.rows(*verify)[key]) for key in ("secrets", "jobs"))
+        dev.run("job", "run", "t_restore")
+        index = dev.rows(*verify)["index"]
+        assert f"as of entry {index}\n" in dev.run("logs", "t_restore")
+        newest.write_bytes(newest.read_bytes()[:-1])
+        assert 1 == dev.try_("job", "run", "t_restore").returncode
