@@ -33,6 +33,7 @@ HOST_SOCKET = Path("/run/meshswarm/docker.sock")
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]]+):(\d{1,5})")
+_HOST = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}|[0-9A-Fa-f]*(:[0-9A-Fa-f]*){2,7}")
 _Z85_KEY = re.compile(rb"[0-9A-Za-z.\-:+=^!/*?&<>()\[\]{}@%$#]{40}")
 
 
@@ -52,6 +53,18 @@ def _is_address(_: object, attribute: "Attribute[Any]", value: Any) -> None:
 def _is_address_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
     if value:
         _is_address(None, attribute, value)
+
+
+def _are_hosts(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    for host in value:
+        if not _HOST.fullmatch(host):
+            form = "host names or IP addresses, without a port"
+            raise ValueError(f"'{attribute.name}' must be {form}: {host!r}")
+
+
+def _has_certificate(section: Any, attribute: "Attribute[Any]", value: Any) -> None:
+    if value is not None and section.cert_file is None:
+        raise ValueError(f"'{attribute.name}' needs 'cert_file'")
 
 
 def _is_public_key(_: object, attribute: "Attribute[Any]", value: Any) -> None:
@@ -215,6 +228,10 @@ class HttpSection:
     """None means `HOST_SOCKET`, or a socket in a data directory that is not the usual one."""
     listen: str = field(default="", validator=_is_address_or_empty)
     """Empty means no TCP port."""
+    names: tuple[str, ...] = field(default=(), validator=_are_hosts)
+    cert_file: Path | None = None
+    """None means a certificate of the cluster's own authority."""
+    key_file: Path | None = field(default=None, validator=_has_certificate)
 
 
 @frozen(kw_only=True)

@@ -5,7 +5,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshswarm.api import health
+from meshswarm.api import health, login
 from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import routes as dashboard
 from meshswarm.api.docker import routes as docker
@@ -18,6 +18,7 @@ def make_app(backend: Backend) -> Starlette:
     app = Starlette(
         routes=[
             *health.ROUTES,
+            *login.ROUTES,
             *dashboard.ROUTES,
             *docker.ROUTES,
         ],

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from meshswarm.api import sockets
 from meshswarm.api.backend import Backend
+from meshswarm.mesh.peers import Peer
 
 if TYPE_CHECKING:
     from meshswarm.api.connections import Connections
@@ -40,14 +41,17 @@ class HttpServer:
         if not settings.http.enabled:
             return
         path, address = settings.http_socket, settings.http.listen
+        tunnels = self._backend.manager.http_tunnels
         try:
             async with asyncio.TaskGroup() as self._parts:
+                tunnels.serve = self._serve_tunnel
                 local = partial(sockets.unix_socket, path)
                 self._parts.create_task(self._listen(local, f"socket={path}"), name="http socket")
                 if address:
                     port = partial(sockets.tcp_socket, address)
                     self._parts.create_task(self._listen(port, f"listen={address}"), name="http")
         finally:
+            tunnels.serve = None
             self._backend.close()
 
     async def connections(self) -> "Connections":
@@ -59,6 +63,13 @@ class HttpServer:
                 self._parts.create_task(self._connections.run(), name="http connections")
         return self._connections
 
+    async def _serve_tunnel(self, tunnel: socket.socket, owner: Peer) -> None:
+        try:
+            await (await self.connections()).serve_tunnel(tunnel, owner)
+        except BaseException:
+            tunnel.close()
+            raise
+
     async def _listen(self, opened: Opener, setting: str) -> None:
         """Serve one socket. While it cannot be opened, try again, and log each reason once."""
         told = ""
@@ -67,7 +78,7 @@ class HttpServer:
                 with opened() as listener:
                     log.info("serving HTTP %s", setting)
                     told = ""
-                    await _has_caller(listener)
+                    await sockets.readable(listener)
                     await (await self.connections()).serve(listener)
             except OSError as error:
                 if told != (told := error.strerror or str(error)):
@@ -76,13 +87,3 @@ class HttpServer:
             except Exception:  # a manager is worth more than its HTTP server
                 log.exception("the HTTP server failed %s", setting)
             await asyncio.sleep(RETRY_S)
-
-
-async def _has_caller(listener: socket.socket) -> None:
-    """Return when a connection waits to be accepted."""
-    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(listener, is_readable.set)
-    try:
-        await is_readable.wait()
-    finally:
-        loop.remove_reader(listener)

@@ -1,12 +1,17 @@
 """Open the sockets on which the HTTP server listens."""
 
+import asyncio
 import errno
+import logging
 import os
 import socket
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
+
+log = logging.getLogger("meshswarm.api")
 
 BACKLOG = 1_024
 
@@ -40,6 +45,32 @@ def tcp_socket(address: str) -> socket.socket:
     host, _, port = address.rpartition(":")
     family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
     return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)
+
+
+async def readable(one: socket.socket) -> None:
+    """Return when the socket has input, or a connection that waits to be accepted."""
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(one, is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        loop.remove_reader(one)
+
+
+async def accepted(listener: socket.socket) -> tuple[socket.socket, Any]:
+    """Return the next connection with its address. Without a free descriptor, wait for one."""
+    while True:
+        await readable(listener)
+        try:
+            caller, address = listener.accept()
+        except (BlockingIOError, ConnectionError):
+            continue
+        except OSError as error:
+            log.warning("cannot accept an HTTP connection: %s", error.strerror)
+            await asyncio.sleep(1)
+        else:
+            caller.setblocking(False)
+            return caller, address
 
 
 def _remove_if_dead(path: str) -> None:

@@ -15,6 +15,12 @@ ADMIN, DEPLOY, VIEW = AccessRole.ADMIN, AccessRole.DEPLOY, AccessRole.VIEW
 NEEDS: Mapping[str, Need] = {
     "applied": Need(VIEW),
     "backup": Need(ADMIN, "backing up the cluster"),
+    # `http_access` lets only admins use these for other clients.
+    "credential.end": Need(VIEW),
+    "credential.put": Need(VIEW),
+    "credential.sign": Need(VIEW),
+    "http.input": Need(VIEW),
+    "http.tunnel": Need(VIEW),
     "elect": Need(ADMIN, "electing a leader"),
     "entry.status": Need(VIEW),
     "lock": Need(ADMIN, "locking the cluster"),
@@ -48,6 +54,7 @@ TABLE_NEEDS: Mapping[Table, Need] = {
     Table.SECRETS_KEYS: Need(DEPLOY, "listing secrets"),
     Table.KEPT_FILES: Need(DEPLOY, "listing earlier secrets"),
     Table.REGISTRY_LOGINS: Need(DEPLOY, "listing logins for registries"),
+    Table.CREDENTIALS: Need(ADMIN, "listing credentials"),
     Table.JOIN_TOKENS: Need(ADMIN, "listing join tokens"),
 }
 """The tables that are not for everybody. Contents of secrets are encrypted in them."""

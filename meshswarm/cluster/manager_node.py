@@ -22,6 +22,8 @@ from meshswarm.cluster.divergence_note import refuse_diverged
 from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.epochs import Epochs, named
 from meshswarm.cluster.history import History
+from meshswarm.cluster.http_access import HttpAccess
+from meshswarm.cluster.http_tunnels import HttpTunnels
 from meshswarm.cluster.joining import Joining
 from meshswarm.cluster.journal.journal import Journal, Recovered
 from meshswarm.cluster.last_heard import LastHeard
@@ -208,6 +210,8 @@ class ManagerNode:
             self.vault,
             self._identity.name,
         )
+        self.http_access = HttpAccess(self.proposals, self.vault, self._endpoint)
+        self.http_tunnels = HttpTunnels(self._endpoint)
         self._backups = BackupSource(
             self.driver,
             self.proposals,

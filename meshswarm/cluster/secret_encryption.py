@@ -158,6 +158,15 @@ class SecretEncryption:
         except (nacl.exceptions.CryptoError, ValueError) as error:
             raise Corrupt(f"secret {name} cannot be decrypted: its content is damaged") from error
 
+    async def derived(self, purpose: bytes) -> bytes:
+        """Return a key of 32 bytes for this purpose, the same on every manager.
+
+        It reveals nothing about the key for secrets. Only its first use in a cluster needs a
+        quorum. Raises `Unavailable` as `seal` does.
+        """
+        row = next(iter(self._view().secrets_keys.values()), None) or await self._present_key()
+        return hashlib.blake2b(key=self._opened_key(row), person=purpose, digest_size=32).digest()
+
     def copies_for(self, public_key: bytes, view: View) -> dict[str, bytes]:
         """Return the cluster's key for secrets by id, encrypted for a backup's public key (32
         bytes); empty without secrets.

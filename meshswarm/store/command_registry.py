@@ -13,6 +13,7 @@ from meshswarm.model.access import AccessRole
 from meshswarm.store import command_phrases as say
 from meshswarm.store import (
     commands,
+    credential_commands,
     entry_commands,
     image_commands,
     job_commands,
@@ -27,6 +28,7 @@ from meshswarm.store import (
 from meshswarm.store.handlers import (
     agents,
     configs,
+    credentials,
     entry,
     files,
     images,
@@ -142,6 +144,11 @@ REGISTRY: Mapping[type, Row] = {
         members.put_join_token, "create join token {token_id} for a {role}"
     ),
     member_commands.RevokeJoinToken: Row(members.revoke_join_token, "revoke join token {token_id}"),
+    credential_commands.PutCredential: Row(credentials.put_credential, "give {member_id} a {kind}"),
+    credential_commands.StartSession: Row(credentials.start_session, "log in with link {link_id}"),
+    credential_commands.EndCredentials: Row(
+        credentials.end_credentials, "end credentials of {member_id}"
+    ),
     lock_commands.LockCluster: Row(locks.lock_cluster, "lock the cluster with key {key_id}"),
     lock_commands.UnlockCluster: Row(locks.unlock_cluster, "unlock the cluster"),
     registry_commands.PutRegistryLogin: Row(

@@ -15,6 +15,7 @@ from meshswarm.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
+from meshswarm.model.credential import Credential
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.image import Image
@@ -61,6 +62,7 @@ class Delta:
     networks: tuple[Network, ...] = ()
     http_entries: tuple[HttpEntry, ...] = ()
     certificates: tuple[Certificate, ...] = ()
+    credentials: tuple[Credential, ...] = ()
     registry_logins: tuple[RegistryLogin, ...] = ()
     images: tuple[Image, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()

@@ -1,5 +1,6 @@
 """Unite the commands that are defined in the modules of their topics."""
 
+from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.image_commands import ImageCommand
 from meshswarm.store.lock_commands import LockCluster, UnlockCluster
@@ -37,6 +38,7 @@ TopicCommand = (
     | FinishRemoval
     | PutJoinToken
     | RevokeJoinToken
+    | CredentialCommand
     | BeginAnew
     | LockCluster
     | UnlockCluster

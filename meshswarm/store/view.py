@@ -17,6 +17,7 @@ from immutables import Map
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
+from meshswarm.model.credential import Credential
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.image import Image
@@ -59,6 +60,7 @@ class Table(Enum):
     NETWORKS = "networks"
     HTTP_ENTRIES = "http_entries"
     CERTIFICATES = "certificates"
+    CREDENTIALS = "credentials"
     REGISTRY_LOGINS = "registry_logins"
     IMAGES = "images"
     VOLUME_TRANSFERS = "volume_transfers"
@@ -121,6 +123,7 @@ class View:
     http_entries: Map[str, HttpEntry] = Map()
     """Empty, or one row with the key `ENTRY`."""
     certificates: Map[str, Certificate] = Map()
+    credentials: Map[str, Credential] = Map()
     registry_logins: Map[str, RegistryLogin] = Map()
     images: Map[str, Image] = Map()
     """By digest."""
@@ -263,6 +266,7 @@ PlainRow = (
     | Network
     | HttpEntry
     | Certificate
+    | Credential
     | RegistryLogin
     | Image
     | VolumeTransfer
@@ -304,6 +308,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NETWORKS: PlainTable(Network, attrgetter("name")),
     Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
     Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
+    Table.CREDENTIALS: PlainTable(Credential, attrgetter("id")),
     Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
     Table.IMAGES: PlainTable(Image, attrgetter("digest")),
     Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),

@@ -2,6 +2,7 @@
 
 from typing import get_args
 
+from meshswarm.model.credential import Credential, CredentialKind
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
@@ -11,6 +12,7 @@ from meshswarm.model.task import Reason
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
@@ -33,6 +35,10 @@ NEWS |= News(
     classes=frozenset({RegistryLogin, PutRegistryLogin, RemoveRegistryLogin}),
     attributes={TaskSpec: frozenset({"resolved_image"})},
     tables=frozenset({Table.REGISTRY_LOGINS}),
+)
+NEWS |= News(
+    classes=frozenset({Credential, CredentialKind, *get_args(CredentialCommand)}),
+    tables=frozenset({Table.CREDENTIALS}),
 )
 
 NEWS |= News(

@@ -1,0 +1,117 @@
+"""Let a request pass only if it shows who sends it. Every request comes through here first."""
+
+import asyncio
+
+from starlette.requests import HTTPConnection
+from starlette.responses import RedirectResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from meshswarm.api import login_page, origins
+from meshswarm.api.access import Login, NotLoggedIn, Way
+from meshswarm.api.backend import LOCAL_ADMIN, Backend
+from meshswarm.api.credentials import Credentials
+from meshswarm.api.exchange import refusal
+from meshswarm.api.login import HOME, cookie_name
+from meshswarm.errors import Denied
+from meshswarm.loop_turns import Turns
+from meshswarm.model.credential import CredentialKind
+
+REQUESTS_PER_TURN = 16
+"""How many requests over TCP and tunnels may begin in one turn of the event loop."""
+
+
+class Gate:
+    """ASGI middleware that sets `request.state.login`, for `access.caller_of`."""
+
+    def __init__(self, app: ASGIApp, backend: Backend, credentials: Credentials) -> None:
+        self._app = app
+        self._credentials = credentials
+        self._names = frozenset(name.lower() for name in backend.settings.http.names)
+        self._turns = Turns()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Refuse the request, or pass it on."""
+        request = HTTPConnection(scope)
+        request.state.credentials = self._credentials
+        try:
+            login = request.state.login = await self._admitted(request)
+        except Denied as error:
+            if scope["type"] == "websocket":
+                await send({"type": "websocket.close"})  # before the handshake, this sends 403
+            else:
+                await _refused(request, error)(scope, receive, send)
+            return
+        if login is None or login.credential is None:
+            await self._app(scope, receive, send)
+        else:
+            await self._while_valid(login, scope, receive, send)
+
+    async def _admitted(self, request: HTTPConnection) -> Login | None:
+        """Return the request's login; None at a public address. Raises `Denied`."""
+        origins.check_host(request, self._names)
+        if request.state.way is Way.SOCKET:
+            origins.check_origin(request, has_session=False)
+            return Login(LOCAL_ADMIN)
+        await self._turns.next(1 / REQUESTS_PER_TURN)
+        path = request.scope["path"]
+        if path in ("/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
+            return None
+        kind, presented = _presented(request)
+        login = await self._credentials.login(presented, {kind})
+        if login is None or request.state.owner not in (None, login.caller.id):
+            raise NotLoggedIn(
+                f"the {kind.value} is not valid: it is unknown, has expired, or was revoked",
+                hint=_hint(request),
+            )
+        origins.check_origin(request, has_session=kind is CredentialKind.SESSION)
+        return login
+
+    async def _while_valid(self, login: Login, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run the handler, and cut it off with its connection when the login ends."""
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+
+                def end() -> None:
+                    scope["state"]["transport"].abort()
+                    # The server hears of the lost connection first, and then expects no answer.
+                    limit.reschedule(asyncio.get_running_loop().time() + 0.01)
+
+                with self._credentials.watching(login, end):
+                    await self._app(scope, receive, send)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+
+
+def _presented(request: HTTPConnection) -> tuple[CredentialKind, bytes]:
+    """Return the request's token, or else its session or certificate. Raises `NotLoggedIn`."""
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    if scheme.lower() == "bearer":
+        return CredentialKind.TOKEN, token.strip().encode()
+    if _is_page(request) and (cookie := request.cookies.get(cookie_name(request))):
+        return CredentialKind.SESSION, cookie.encode()
+    if request.state.certificate:
+        return CredentialKind.CERTIFICATE, request.state.certificate
+    raise NotLoggedIn("this address needs a login", hint=_hint(request))
+
+
+def _is_page(request: HTTPConnection) -> bool:
+    return f"{request.scope['path']}/".startswith(HOME)
+
+
+def _hint(request: HTTPConnection) -> str:
+    if _is_page(request):
+        return "`meshswarm dashboard` logs a browser in"
+    return "`meshswarm client token NAME` makes a token, and `client certificate` files for Docker"
+
+
+def _refused(request: HTTPConnection, error: Denied) -> Response:
+    if not isinstance(error, NotLoggedIn):
+        return refusal(error)
+    if request.scope["path"] == "/":  # the session counts only there
+        return RedirectResponse(HOME, 303)
+    is_browser = "text/html" in request.headers.get("accept", "")
+    response = login_page.not_logged_in() if is_browser else refusal(error)
+    response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'
+    return response

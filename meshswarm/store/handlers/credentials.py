@@ -1,0 +1,125 @@
+"""Carry out commands about credentials for HTTP."""
+
+from meshswarm.errors import Conflict, Denied, Invalid, NotFound
+from meshswarm.ids import NodeId
+from meshswarm.model.credential import (
+    DIGEST_BYTES,
+    LINK_MS,
+    LINKS,
+    SESSION_MS,
+    STANDING_LINK_MS,
+    Credential,
+    CredentialKind,
+    credential_id,
+)
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.store.credential_commands import EndCredentials, PutCredential, StartSession
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_OF_A_KIND = 100
+"""How many tokens, certificates, links or sessions one client can have."""
+
+MAX_CREDENTIALS = 5_000
+
+MAX_LIFETIME_MS = 100 * 365 * 86_400_000
+
+LIFETIMES_MS = {
+    CredentialKind.LINK: LINK_MS,
+    CredentialKind.STANDING_LINK: STANDING_LINK_MS,
+    CredentialKind.SESSION: SESSION_MS,
+}
+
+
+def put_credential(transaction: Transaction, command: PutCredential) -> Effects:
+    """Add a credential, and delete those that nobody can use any more."""
+    view, kind = transaction.view, command.kind
+    client = _client(view, command.member_id)
+    lifetime_ms = LIFETIMES_MS.get(kind, command.lifetime_ms)
+    if lifetime_ms is not None and not 0 < lifetime_ms <= MAX_LIFETIME_MS:
+        raise Invalid("a credential's lifetime must be more than 0, and 100 years at most")
+    if len(command.digest) != DIGEST_BYTES:
+        raise Invalid(f"the digest of a credential must have {DIGEST_BYTES} bytes")
+    new = Credential(
+        id=credential_id(command.digest),
+        kind=kind,
+        member_id=client.id,
+        digest=command.digest,
+        since_ms=view.clock_ms,
+        expires_at_ms=None if lifetime_ms is None else view.clock_ms + lifetime_ms,
+    )
+    if (known := view.credentials.get(new.id)) is not None:
+        if (known.kind, known.member_id, known.digest) != (kind, client.id, new.digest):
+            raise Conflict(f"credential {new.id} exists already", hint="repeat the command")
+        return ((new.id, "unchanged"),)
+    useless = {
+        row.id
+        for row in view.credentials.values()
+        if holder_of(view, row, view.clock_ms) is None
+        or (row.kind is kind is CredentialKind.STANDING_LINK and row.member_id == client.id)
+    }
+    _check_limits([row for row in view.credentials.values() if row.id not in useless], kind, client)
+    for row_id in sorted(useless):
+        transaction.drop_row(Table.CREDENTIALS, row_id)
+    transaction.put_row(Table.CREDENTIALS, new.id, new)
+    return ((new.id, "created"),)
+
+
+def start_session(transaction: Transaction, command: StartSession) -> Effects:
+    """Add a session for the link's client, and use the link up."""
+    view = transaction.view
+    link = view.credentials.get(command.link_id)
+    if link is None or link.kind not in LINKS or holder_of(view, link, view.clock_ms) is None:
+        raise Denied("this link was used already, or has expired", hint="meshswarm dashboard")
+    session = PutCredential(
+        member_id=link.member_id, kind=CredentialKind.SESSION, digest=command.digest
+    )
+    effects = put_credential(transaction, session)
+    if link.kind is CredentialKind.LINK:
+        transaction.drop_row(Table.CREDENTIALS, link.id)
+    return effects
+
+
+def end_credentials(transaction: Transaction, command: EndCredentials) -> Effects:
+    """Delete all the named credentials, or none of them."""
+    view = transaction.view
+    client = _client(view, command.member_id)
+    own = {row.id: row for row in view.credentials.values() if row.member_id == client.id}
+    if unknown := [one for one in command.ids if one not in own]:
+        raise NotFound(
+            f"{client.name} has no credential {unknown[0]:.40}", hint="meshswarm client credentials"
+        )
+    ended = sorted(set(command.ids) or (one for one in own if own[one].kind in LIFETIMES_MS))
+    for row_id in ended:
+        transaction.drop_row(Table.CREDENTIALS, row_id)
+    return tuple((row_id, "ended") for row_id in ended)
+
+
+def holder_of(view: View, credential: Credential, now_ms: int) -> Member | None:
+    """Return the client that the credential stands for; None if it has expired or was revoked."""
+    member = view.members.get(credential.member_id)
+    return None if member is None or member.is_removed or credential.is_over(now_ms) else member
+
+
+def _client(view: View, member_id: NodeId) -> Member:
+    member = view.members.get(member_id)
+    if member is None or member.is_removed or member.role is not MemberRole.CLIENT:
+        raise NotFound(f"there is no client {member_id!r:.40}", hint="meshswarm client ls")
+    return member
+
+
+def _check_limits(kept: list[Credential], kind: CredentialKind, client: Member) -> None:
+    if sum(row.kind is kind and row.member_id == client.id for row in kept) >= MAX_OF_A_KIND:
+        which = "" if kind in LIFETIMES_MS else " ID"
+        raise Conflict(
+            f"{client.name} has {MAX_OF_A_KIND} {kind.value}s, the most that a client can have",
+            hint=f"meshswarm client logout {client.name}{which}",
+        )
+    if len(kept) >= MAX_CREDENTIALS:
+        raise Conflict(
+            f"the cluster has {MAX_CREDENTIALS} credentials, the most that it can have",
+            hint="`meshswarm client credentials` lists them, and `meshswarm client logout` ends "
+            "them",
+        )
