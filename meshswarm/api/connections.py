@@ -47,7 +47,8 @@ class Connection(H11Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Limit the time for all input that no handler waits for."""
-        if self._head_timer is None and self.cycle and self.cycle.response_complete:
+        # Until the first request, the timer runs already.
+        if self._head_timer is None and self.cycle.response_complete:
             self._head_timer = self.loop.call_later(HEAD_S, self._head_is_late)
         before = self.scope
         super().data_received(data)

@@ -3,7 +3,7 @@
 import asyncio
 
 from starlette.requests import HTTPConnection
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshswarm.api import login_page, origins
@@ -54,7 +54,7 @@ class Gate:
             return Login(LOCAL_ADMIN)
         await self._turns.next(1 / REQUESTS_PER_TURN)
         path = request.scope["path"]
-        if path in ("/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
+        if path in ("/", "/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
             return None
         kind, presented = _presented(request)
         login = await self._credentials.login(presented, {kind})
@@ -109,8 +109,6 @@ def _hint(request: HTTPConnection) -> str:
 def _refused(request: HTTPConnection, error: Denied) -> Response:
     if not isinstance(error, NotLoggedIn):
         return refusal(error)
-    if request.scope["path"] == "/":  # the session counts only there
-        return RedirectResponse(HOME, 303)
     is_browser = "text/html" in request.headers.get("accept", "")
     response = login_page.not_logged_in() if is_browser else refusal(error)
     response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'

@@ -81,4 +81,13 @@ def _set_cookie(request: Request, response: Response, value: str, lifetime_s: in
     )
 
 
-ROUTES = (Route("/login/{secret}", log_in), Route("/ui/logout", log_out, methods=["POST"]))
+async def go_home(request: Request) -> Response:
+    """Send a browser to where its session counts."""
+    return RedirectResponse(HOME, 303)
+
+
+ROUTES = (
+    Route("/", go_home),
+    Route("/login/{secret}", log_in),
+    Route("/ui/logout", log_out, methods=["POST"]),
+)

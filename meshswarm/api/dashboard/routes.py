@@ -28,6 +28,6 @@ async def _front(request: Request) -> Response:
 compile_templates()  # this module loads in a thread
 
 ROUTES = (
-    Route("/", with_error_page(_front)),
+    Route("/ui/", with_error_page(_front)),  # sessions count only under /ui, and / leads here
     Mount("/ui/static", _Files(directory=Path(__file__).parent / "static")),
 )
