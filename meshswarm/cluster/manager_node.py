@@ -32,12 +32,12 @@ from meshswarm.cluster.membership import Membership
 from meshswarm.cluster.outdated_data import note_outdated, set_outdated_aside
 from meshswarm.cluster.proposals import Proposals
 from meshswarm.cluster.reachability import Reachability
+from meshswarm.cluster.recovered_data import epoch_of, log_damage, snapshot_view
 from meshswarm.cluster.relay import Relay
 from meshswarm.cluster.rosters import Rosters
 from meshswarm.cluster.rpc_handlers import RpcHandlers
 from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
-from meshswarm.cluster.snapshot_files import here_to_stay, read_slices
 from meshswarm.cluster.status import manager_status
 from meshswarm.cluster.upgrade_leader import lead_upgrade
 from meshswarm.cluster.version_filter import VersionFilter
@@ -49,14 +49,12 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.raft.confchange import conf_after
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import Message
 from meshswarm.store.assignments import Assignment
 from meshswarm.store.feed import Delta
 from meshswarm.store.view import Table, View
-from meshswarm.store.view_encoding import view_of_slices
 
 log = logging.getLogger("meshswarm.cluster")
 
@@ -117,7 +115,7 @@ class ManagerNode:
         self._settings = settings
         self._awake = AwakeClock(asyncio.get_running_loop().time)
         self._heard = LastHeard(identity.node_id, self._awake.now())
-        _tell(recovered)
+        log_damage(recovered)
         is_only_founder = membership.founders == (identity.node_id,)
         has_begun = is_only_founder and membership.as_of != (0, 0)
         core = _core(identity, recovered, settings, make_core, has_begun=has_begun)
@@ -164,7 +162,7 @@ class ManagerNode:
         )
         self._keep_members()
         self._answer_clients()
-        self._join(endpoint, _epoch_of(recovered))
+        self._join(endpoint, epoch_of(recovered))
 
     def _protection(self, keys: KeyPair, unlock_key: bytes | None) -> DataProtection:
         return DataProtection(
@@ -313,7 +311,7 @@ class ManagerNode:
             reserved_bytes=settings.reserved_log_bytes,
         )
         journal.disk.manager = identity.name
-        return Restored(journal, recovered, _view(journal, recovered))
+        return Restored(journal, recovered, snapshot_view(journal, recovered))
 
     async def run(self) -> None:
         """Run all parts until cancelled. If one fails, all end. Closes the journal."""
@@ -440,14 +438,6 @@ class ManagerNode:
         self._heard.note(peer.id, self._awake.now())
 
 
-def _tell(recovered: Recovered) -> None:
-    """Log the damage that the journal had, or its repairs."""
-    for note in recovered.notes:
-        log.warning("journal: %s", note)
-    if recovered.damage is not None:
-        log.error("journal: %s (%s)", recovered.damage.what, recovered.damage.where)
-
-
 def _core(
     identity: Identity,
     recovered: Recovered,
@@ -483,22 +473,6 @@ def _core(
     )
 
 
-def _epoch_of(recovered: Recovered) -> int:
-    """Return the epoch of a manager's committed log."""
-    commit = recovered.hard_state.commit
-    snapshot = recovered.snapshot.meta.index if recovered.snapshot else 0
-    entries = (entry for entry in recovered.entries if snapshot < entry.index <= commit)
-    return conf_after(recovered.conf, entries).epoch
-
-
 def _position(view: View) -> tuple[int, int]:
     """Return the term and index of a state."""
     return view.term, view.index
-
-
-def _view(journal: Journal, recovered: Recovered) -> View:
-    if recovered.snapshot is None:
-        return View()
-    name = recovered.snapshot.name
-    slices = read_slices(journal.directory / str(name), name, journal.ring)
-    return view_of_slices(here_to_stay(slices))

@@ -43,7 +43,7 @@ async def test_pages_and_files_carry_the_content_policy(tmp_path):
         serving(cluster.members[0]) as backend,
         on_socket(backend) as http,
     ):
-        for path in ("/", "/ui/static/dashboard.js"):
+        for path in ("/ui/", "/ui/static/dashboard.js"):
             answer = await http.get(path)
             assert (200, POLICY) == (answer.status_code, answer.headers["content-security-policy"])
 
