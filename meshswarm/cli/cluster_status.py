@@ -40,6 +40,7 @@ from meshswarm.cli.rows import plain
 from meshswarm.cli.voting_notes import Votes
 from meshswarm.errors import NO_QUORUM
 from meshswarm.ids import NodeId
+from meshswarm.reports.wording import size as size
 
 LEADER = "Leader"
 """The name that a manager reports for its state when it leads."""
@@ -227,17 +228,6 @@ def _ms(*values: object) -> str:
 def _short(value: object) -> str:
     """Return a number with three digits, enough to compare. Whole numbers keep all digits."""
     return f"{value:.3g}" if isinstance(value, float) and value < 1_000 else f"{value:.0f}"
-
-
-def size(count: object) -> str:
-    """Return a number of bytes for people: `812 B`, `4.2 MiB`."""
-    assert isinstance(count, int), f"a number of bytes, not {count!r}"
-    amount, unit = float(count), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024:
-            break
-        amount, unit = amount / 1024, larger
-    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
 
 
 def _manager_row(answer: Answer) -> Row:

@@ -22,7 +22,8 @@ from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
-from meshswarm.model.task import Task, TaskState
+from meshswarm.model.task import Task
+from meshswarm.reports.tasks import may_have_written
 from meshswarm.store.view import Table, View
 
 TASKS_MAX = 48
@@ -114,7 +115,7 @@ def _meant(view: View, target: str) -> list[Task]:
                 raise NotFound(message, hint=no_service.hint) from None
     is_slot = service.spec.name == name
     tasks = _tasks_of_slot(view, service, slot) if is_slot else view.tasks_of(service.id)
-    return [task for task in tasks if _may_have_written(task)]
+    return [task for task in tasks if may_have_written(task)]
 
 
 def _tasks_of_slot(view: View, service: Service, slot: str) -> list[Task]:
@@ -135,14 +136,6 @@ def _check_slots(view: View, targets: Sequence[str]) -> None:
         if not _tasks_of_slot(view, service, slot):
             hint = f"meshswarm service ps {name}"
             raise NotFound(f"service {name} has no task {slot}", hint=hint)
-
-
-def _may_have_written(task: Task) -> bool:
-    """Return whether the task was started at all. Some are stopped or rejected before."""
-    state = task.status.state
-    if state in (TaskState.SHUTDOWN, TaskState.REJECTED):
-        return task.status.started_at_ms is not None
-    return state >= TaskState.STARTING
 
 
 class Settling:

@@ -7,7 +7,6 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 """
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from enum import Enum
 
 import attrs
@@ -24,6 +23,9 @@ from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Revision, Service, ServiceSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
+from meshswarm.reports.wording import instant as instant
+from meshswarm.reports.wording import is_restarting as is_restarting
+from meshswarm.reports.wording import node_name as node_name
 from meshswarm.store.view import View
 
 UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)
@@ -259,11 +261,6 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
     )
 
 
-def is_restarting(node: Node) -> bool:
-    """Return whether the node announced a restart, and may still return in time."""
-    return node.restart_ms > 0 and node.state is not NodeState.DOWN
-
-
 def _state(row: Row) -> str:
     return "restarting" if row["restarting"] else str(row["state"])
 
@@ -320,12 +317,6 @@ def node_row(
     }
 
 
-def node_name(view: View, node_id: NodeId | None) -> str | None:
-    """Return the node's name, or its id if the view does not have the node."""
-    node = view.nodes.get(node_id) if node_id is not None else None
-    return node.name if node is not None else node_id
-
-
 def stacks(view: View) -> Listing:
     """List the stacks with the number of their running tasks."""
     return Listing(
@@ -367,14 +358,6 @@ def effects(done: Sequence[tuple[str, str]]) -> Listing:
 
 
 # --- plain values ---------------------------------------------------------------------------------
-
-
-def instant(at_ms: int) -> str | None:
-    """Return a time as ISO 8601 in UTC, or None for 0, which means "never"."""
-    if at_ms == 0:
-        return None
-    at = datetime.fromtimestamp(at_ms / 1000, UTC)
-    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def plain(value: object) -> object:

@@ -15,6 +15,7 @@ from meshswarm.cli.rows import node_name, running_text, service_row
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task
+from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.store.view import View
 
 Measures = Mapping[NodeId, NodeStats]
@@ -122,9 +123,8 @@ def _node_row(
     view: View, node_id: NodeId, before: NodeStats | None, after: NodeStats | None
 ) -> Row:
     node = view.nodes[node_id]
-    busy = None
-    if before is not None and after is not None and after.at_ns > before.at_ns:
-        busy = 100.0 * (after.busy_ns - before.busy_ns) / (after.at_ns - before.at_ns) / after.cpus
+    cores = busy_cores(before, after)
+    busy = None if cores is None or after is None else 100.0 * cores / after.cpus
     return {
         "name": node.name,
         "id": node.id,
@@ -142,10 +142,7 @@ def _task_row(view: View, task: Task, before: Measures, after: Measures) -> Row:
     first = before.get(node_id) if node_id else None
     last = after.get(node_id) if node_id else None
     used = last.tasks.get(task.id) if last else None
-    known = first.tasks.get(task.id) if first else None
-    share = None
-    if used and known and last and first and last.at_ns > first.at_ns:
-        share = 100.0 * (used.cpu_ns - known.cpu_ns) / (last.at_ns - first.at_ns)
+    cores = task_cores(first, last, task.id)
     node = node_name(view, node_id)
     return {
         "name": f"{task.service_name}.{task.slot or node or '-'}",
@@ -153,7 +150,7 @@ def _task_row(view: View, task: Task, before: Measures, after: Measures) -> Row:
         "service": task.service_name,
         "node": node,
         "state": task.status.state.label,
-        "cpu_percent": None if share is None else _rounded(share),
+        "cpu_percent": None if cores is None else _rounded(100.0 * cores),
         "memory_bytes": used.memory_bytes if used else None,
         "pids": used.pids if used else None,
     }

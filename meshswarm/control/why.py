@@ -93,31 +93,31 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
     The view needs the tables of nodes, services, revisions, rollouts, runs and tasks.
     """
     slots = slots_wanted(view, service)
-    broken = [slot for slot in slots if not _needs_nothing(view, service, slot)]
-    fresh = [
+    broken = [slot for slot in slots if not needs_nothing(view, service, slot)]
+    unwell = {id(slot) for slot in broken}
+    told = [
         slot
         for slot in slots
-        if slot not in broken and _has_just_restarted(view, service, slot, now_ms)
+        if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
-    told = [slot for slot in slots if slot in broken or slot in fresh]
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
-        summary=tuple(_summary(view, service, slots, broken, len(fresh), now_ms)),
+        summary=tuple(summary_of(view, service, slots, broken, len(told) - len(broken), now_ms)),
         slots=tuple(_report(view, service, slot, now_ms) for slot in told),
     )
 
 
-def _needs_nothing(view: View, service: Service, slot: Slot) -> bool:
+def needs_nothing(view: View, service: Service, slot: Slot) -> bool:
     """Return whether the slot has completed, or runs and is healthy."""
     if service.spec.mode.is_job and is_complete(slot, service):
         return True
     task = slot.live
-    return _has_completed(view, service, slot) if task is None else _is_well(view, task)
+    return _has_completed(view, service, slot) if task is None else is_known_well(view, task)
 
 
-def _has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) -> bool:
+def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) -> bool:
     """Return whether the slot's task runs again after failures, and may soon fail once more."""
     task = slot.live
     if task is None or not task.attempt or not failures(slot):
@@ -132,19 +132,19 @@ def _has_completed(view: View, service: Service, slot: Slot) -> bool:
     return is_complete and _stays_down(view, service, slot) is not None
 
 
-def _is_well(view: View, task: Task) -> bool:
+def is_known_well(view: View, task: Task) -> bool:
     """Return whether the task is known to be running and healthy at present."""
     is_known = task.status.reason is not Reason.RUNTIME_UNAVAILABLE
-    return task.is_healthy and is_known and _silent_node(view, task) is None
+    return task.is_healthy and is_known and silent_node(view, task) is None
 
 
-def _silent_node(view: View, task: Task) -> Node | None:
+def silent_node(view: View, task: Task) -> Node | None:
     """Return the task's node if it is silent; else None."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
     return node if node and node.state in (NodeState.SUSPECT, NodeState.DOWN) else None
 
 
-def _summary(
+def summary_of(
     view: View, service: Service, slots: list[Slot], broken: list[Slot], fresh: int, now_ms: int
 ) -> list[str]:
     """Return the state of the service in sentences: its healthy tasks, its rollout, and what holds
@@ -183,7 +183,7 @@ def _none_wanted(service: Service) -> str:
 def _report(view: View, service: Service, slot: Slot, now_ms: int) -> SlotReport:
     task = slot.live or slot.latest
     node_id = slot.node_id or (task.node_id if task else None)
-    reason, message = _now(view, service, slot, now_ms)
+    reason, message = reason_of(view, service, slot, now_ms)
     return SlotReport(
         slot=slot.number,
         node=_node_name(view, node_id),
@@ -199,12 +199,12 @@ def _report(view: View, service: Service, slot: Slot, now_ms: int) -> SlotReport
     )
 
 
-def _now(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason, str]:
+def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason, str]:
     """Return the reason why the slot waits."""
     task = slot.live
     if task is None:
         return _nothing_lives(view, service, slot)
-    if (node := _silent_node(view, task)) is not None:
+    if (node := silent_node(view, task)) is not None:
         return Reason.NODE_DOWN, while_silent(view, node, task, now_ms)
     if task.node_id is not None and task.desired is DesiredState.READY:
         if slot.stopping:

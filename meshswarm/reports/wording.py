@@ -1,0 +1,37 @@
+"""Put nodes, times and sizes into words."""
+
+from datetime import UTC, datetime
+
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.store.view import View
+
+
+def node_name(view: View, node_id: NodeId | None) -> str | None:
+    """Return the node's name, or its id if the view does not have the node."""
+    node = view.nodes.get(node_id) if node_id is not None else None
+    return node.name if node is not None else node_id
+
+
+def is_restarting(node: Node) -> bool:
+    """Return whether the node announced a restart, and may still return in time."""
+    return node.restart_ms > 0 and node.state is not NodeState.DOWN
+
+
+def instant(at_ms: int) -> str | None:
+    """Return a time as ISO 8601 in UTC, or None for 0, which means "never"."""
+    if at_ms == 0:
+        return None
+    at = datetime.fromtimestamp(at_ms / 1000, UTC)
+    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def size(count: object) -> str:
+    """Return a number of bytes for people: `812 B`, `4.2 MiB`."""
+    assert isinstance(count, int), f"a number of bytes, not {count!r}"
+    amount, unit = float(count), "B"
+    for larger in ("KiB", "MiB", "GiB", "TiB"):
+        if amount < 1024:
+            break
+        amount, unit = amount / 1024, larger
+    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
