@@ -70,8 +70,6 @@ def _ask_for_reads(state: RaftState, reign: LeaderState) -> None:
     if state.config.thrifty:
         thrifty_sends.look_at_reads(reign)
     _broadcast_heartbeat(state, reign, but=reign.unasked)
-    if len(state.conf.voters) == 1:  # there is nobody to answer
-        _complete_reads(state, reign)
 
 
 def _broadcast_heartbeat(
@@ -99,6 +97,8 @@ def _broadcast_heartbeat(
                 vouched_at=progress.vouched_at if progress.vouched else Index(0),
             )
         )
+    if len(state.conf.voters) == 1:  # there is nobody to answer
+        _complete_reads(state, reign)
 
 
 def flush(state: RaftState, reign: LeaderState) -> None:
