@@ -5,10 +5,10 @@ Each function returns the value of the string, or raises `Unfit` with a sentence
 
 import math
 import re
-from ipaddress import ip_network
 
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
-from meshswarm.model.service import Comparison, Constraint, RestartCondition
+from meshswarm.model import placement_text
+from meshswarm.model.service import Constraint, RestartCondition
 
 MAX_DURATION_S = 1e9
 """The longest duration: some 31 years."""
@@ -35,12 +35,6 @@ _SIZE = re.compile(
 )
 _CPUS = re.compile(r"\+?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[-+]?[0-9]{1,2})?", re.IGNORECASE)
 _MOST_MISSING = re.compile(r"\+?([0-9]{1,9})(%?)")
-_CONSTRAINT = re.compile(r"\s*([^\s=!]+)\s*(==|!=)\s*(.*?)\s*")
-_CONSTRAINT_VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
-_CONSTRAINT_KEYS = (
-    "node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch",
-)  # fmt: skip
-_LABEL_KEYS = ("node.labels.", "engine.labels.")
 _SIGNALS = re.compile(
     "ABRT|ALRM|BUS|CHLD|CLD|CONT|FPE|HUP|ILL|INT|IO|IOT|KILL|PIPE|POLL|PROF|PWR|QUIT|SEGV|STKFLT|"
     "STOP|SYS|TERM|TRAP|TSTP|TTIN|TTOU|URG|USR1|USR2|VTALRM|WINCH|XCPU|XFSZ|"
@@ -174,46 +168,10 @@ def words(text: str) -> tuple[str, ...]:
 
 def constraint(text: str) -> Constraint:
     """Return the placement constraint `KEY == VALUE` or `KEY != VALUE`."""
-    found = _CONSTRAINT.fullmatch(text)
-    if found is None:
-        raise NotRunnable(
-            f"`{text:.80}` is not a constraint; write `node.labels.disk == ssd` or with `!=`"
-        )
-    key, comparison, value = found.groups()
-    if not value:
-        raise NotRunnable(f"`{key:.80}` needs a value after `{comparison}`")
-    if not _CONSTRAINT_VALUE.fullmatch(value):
-        raise NotRunnable(
-            f"the value `{value:.80}` has a character that is not allowed; "
-            "use letters, digits, spaces and :-_.*()?+[]\\^$|/"
-        )
-    known = _constraint_key(key)
-    if known == "node.ip":
-        value = _network(value)
-    return Constraint(key=known, comparison=Comparison(comparison), value=value)
-
-
-def _network(text: str) -> str:
-    """Return an address or a network in its usual form: `10.1.2.3/8` becomes 10.0.0.0/8."""
     try:
-        network = ip_network(text, strict=False)
-    except ValueError:
-        raise NotRunnable(
-            f"`{text:.80}` is neither an address nor a network such as 10.0.0.0/8"
-        ) from None
-    return str(network if "/" in text else network.network_address)
-
-
-def _constraint_key(key: str) -> str:
-    """Return `key` in lower case, except for the name of a label."""
-    lower = key.lower()
-    for prefix in _LABEL_KEYS:
-        if lower.startswith(prefix) and len(key) > len(prefix):
-            return prefix + key[len(prefix) :]
-    if lower not in _CONSTRAINT_KEYS:
-        known = ", ".join((*_CONSTRAINT_KEYS, *(f"{prefix}NAME" for prefix in _LABEL_KEYS)))
-        raise NotRunnable(f"there is no constraint on `{key:.80}`, only on {known}")
-    return lower
+        return placement_text.constraint(text)
+    except ValueError as error:
+        raise NotRunnable(str(error)) from None
 
 
 def restart(text: str) -> tuple[RestartCondition, int]:

@@ -4,15 +4,12 @@ Unknown placeholders are errors. The node of a task fills in the others, because
 their values.
 """
 
-from collections.abc import Mapping
-
-from attrs import evolve
-
 from meshswarm import placeholders
 from meshswarm.compose.cursor import Cursor
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.model.service import ServiceSpec
-from meshswarm.model.volume import Mount
+from meshswarm.model.service_labels import with_labels
+
+__all__ = ["check", "checked", "with_labels"]
 
 
 def check(place: Cursor, text: str | None) -> None:
@@ -30,23 +27,3 @@ def checked(cursor: Cursor) -> str:
         raise Unfit(f"must be a string, not {cursor.kind}; quote it")
     check(cursor, value)
     return value
-
-
-def with_labels(spec: ServiceSpec) -> ServiceSpec:
-    """Return the service with its labels filled in where its tasks refer to them."""
-    labels, task = spec.labels, spec.task
-    environment = {
-        name: placeholders.with_labels(text, labels) for name, text in task.environment.items()
-    }
-    mounts = tuple(_mount(mount, labels) for mount in task.mounts)
-    options = dict(task.options)
-    if "hostname" in options:
-        options["hostname"] = placeholders.with_labels(options["hostname"], labels)
-    named = evolve(task, environment=environment, mounts=mounts, options=options)
-    return evolve(spec, task=named)
-
-
-def _mount(mount: Mount, labels: Mapping[str, str]) -> Mount:
-    if mount.source is None:
-        return mount
-    return evolve(mount, source=placeholders.with_labels(mount.source, labels))

@@ -11,6 +11,7 @@ from typing import Any
 from meshswarm.compose.cursor import Cursor, Section
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.value_types import applied, section, text
+from meshswarm.model import placement_text
 from meshswarm.model.placement import Affinity, Placement, Strategy
 from meshswarm.model.resources import DeviceRequest
 from meshswarm.model.service import Mode
@@ -20,17 +21,15 @@ MAX_DEVICES = 1_000
 MAX_RULES = 100
 """The largest number of rules of one service about others."""
 
-_LABELS = ("node.labels.", "engine.labels.")
 _PLATFORM = re.compile(r"[a-z0-9]+(/[a-z0-9_-]+(/v[0-9]+)?)?")
 
 
 def spread_key(text: str) -> str:
     """Return a label such as `node.labels.zone`. Tasks are spread evenly over its values."""
-    lower = text.strip().lower()
-    for prefix in _LABELS:
-        if lower.startswith(prefix) and len(lower) > len(prefix):
-            return prefix + text.strip()[len(prefix) :]
-    raise NotRunnable(f"`{text:.80}` is not a label; write node.labels.NAME or engine.labels.NAME")
+    try:
+        return placement_text.spread_key(text)
+    except ValueError as error:
+        raise NotRunnable(str(error)) from None
 
 
 def platform(text: str) -> str:
