@@ -118,7 +118,21 @@ def labels_of(assignment: Assignment, cluster_id: ClusterId, node_id: NodeId) ->
         ours["stop_after"] = f"{stop_after_s:g}"
     if hooks := hooks_text(assignment):
         ours["hooks"] = hooks
-    return dict(assignment.spec.labels) | {PREFIX + key: text for key, text in ours.items()}
+    given = _swarm_labels(task, node_id) | dict(assignment.spec.labels)
+    return given | {PREFIX + key: text for key, text in ours.items()}
+
+
+def _swarm_labels(task: Task, node_id: NodeId) -> dict[str, str]:
+    """Return the labels by which tools for Swarm find the containers of a service or stack."""
+    labels = {
+        "com.docker.swarm.node.id": node_id,
+        "com.docker.swarm.service.id": task.service_id,
+        "com.docker.swarm.service.name": task.service_name,
+        "com.docker.swarm.task": "",
+        "com.docker.swarm.task.id": task.id,
+        "com.docker.swarm.task.name": task.name,
+    }
+    return labels | ({"com.docker.stack.namespace": task.stack} if task.stack else {})
 
 
 def hooks_text(assignment: Assignment) -> str:
