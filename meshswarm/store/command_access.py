@@ -19,6 +19,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
 from meshswarm.store import (
     commands,
+    docker_commands,
     image_commands,
     job_commands,
     registry_commands,
@@ -83,11 +84,21 @@ def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
             yield from stack.services
         case commands.PutService(spec=spec):
             yield spec
+        case docker_commands.PostService():
+            yield from _posted_specs(command, view)
         case commands.RollBackService(service_id=key, revision=number) if key in view.services:
             rollout = view.rollouts.get(key)
             number = number or (rollout.stable_revision if rollout else 0)
             if revision := view.revisions[key].get(number):
                 yield evolve(view.services[key].spec, task=revision.task)
+
+
+def _posted_specs(command: docker_commands.PostService, view: View) -> Iterator[ServiceSpec]:
+    """Yield the command's spec, and the same with the tasks of the revision that it names."""
+    yield command.spec
+    service = view.service_named(command.spec.name)
+    if service and (revision := view.revisions[service.id].get(command.back_to)):
+        yield evolve(command.spec, task=revision.task)
 
 
 def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: View) -> None:
@@ -126,8 +137,14 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_stack(stack, view)
         case commands.RemoveStack(name=name):
             yield Touched("stack", name, name)
-        case commands.PutService(spec=spec):
+        case commands.PutService(spec=spec) | docker_commands.PostService(spec=spec):
             yield from _of_service(spec, view)
+        case docker_commands.DeclareNetwork(network=network):
+            yield Touched("network", network.use.name)
+        case docker_commands.RemoveNetwork(name=name):
+            yield Touched("network", name)
+        case docker_commands.ReleaseFile(kind=kind, name=name):
+            yield Touched(kind.value, name)
         case (
             commands.ScaleService(service_id=service_id)
             | commands.RemoveService(service_id=service_id)

@@ -14,6 +14,7 @@ from meshswarm.store import command_phrases as say
 from meshswarm.store import (
     commands,
     credential_commands,
+    docker_commands,
     entry_commands,
     image_commands,
     job_commands,
@@ -29,6 +30,7 @@ from meshswarm.store.handlers import (
     agents,
     configs,
     credentials,
+    docker_objects,
     entry,
     files,
     images,
@@ -159,6 +161,20 @@ REGISTRY: Mapping[type, Row] = {
     ),
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
     entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
+    docker_commands.PostService: Row(
+        docker_objects.post_service,
+        lambda c, _: f"{'roll back' if c.back_to else 'post'} service {c.spec.name}",
+        needs=DEPLOY,
+    ),
+    docker_commands.DeclareNetwork: Row(
+        docker_objects.declare_network,
+        lambda c, _: f"create network {c.network.use.name}",
+        needs=DEPLOY,
+    ),
+    docker_commands.RemoveNetwork: Row(
+        docker_objects.remove_network, "remove network {name}", needs=DEPLOY
+    ),
+    docker_commands.ReleaseFile: Row(files.release_file, "remove {kind} {name}", needs=DEPLOY),
     # Managers
     entry_commands.PutAcmeAccount: Row(entry.put_account, "store the key of the ACME account"),
     entry_commands.PutCertificate: Row(

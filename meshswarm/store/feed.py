@@ -16,6 +16,7 @@ from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
+from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.image import Image
@@ -65,6 +66,8 @@ class Delta:
     credentials: tuple[Credential, ...] = ()
     registry_logins: tuple[RegistryLogin, ...] = ()
     images: tuple[Image, ...] = ()
+    posted_services: tuple[PostedService, ...] = ()
+    declared_networks: tuple[DeclaredNetwork, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

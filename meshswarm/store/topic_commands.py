@@ -1,6 +1,7 @@
 """Unite the commands that are defined in the modules of their topics."""
 
 from meshswarm.store.credential_commands import CredentialCommand
+from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.image_commands import ImageCommand
 from meshswarm.store.lock_commands import LockCluster, UnlockCluster
@@ -48,4 +49,5 @@ TopicCommand = (
     | RegistryCommand
     | EntryCommand
     | ImageCommand
+    | DockerCommand
 )

@@ -145,6 +145,7 @@ class Transaction:
         if not self._replaying:
             self.drop_rollout(service.id)
             self.drop_run(service.id)
+            self.drop_row(Table.POSTED_SERVICES, service.id)
             self.prune_revisions(service.id, keep=0)
 
     def put_revision(self, revision: Revision) -> None:

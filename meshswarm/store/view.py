@@ -18,6 +18,7 @@ from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Ter
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
+from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.image import Image
@@ -64,6 +65,8 @@ class Table(Enum):
     REGISTRY_LOGINS = "registry_logins"
     IMAGES = "images"
     VOLUME_TRANSFERS = "volume_transfers"
+    POSTED_SERVICES = "posted_services"
+    DECLARED_NETWORKS = "declared_networks"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -127,6 +130,8 @@ class View:
     registry_logins: Map[str, RegistryLogin] = Map()
     images: Map[str, Image] = Map()
     """By digest."""
+    posted_services: Map[ServiceId, PostedService] = Map()
+    declared_networks: Map[str, DeclaredNetwork] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -270,6 +275,8 @@ PlainRow = (
     | RegistryLogin
     | Image
     | VolumeTransfer
+    | PostedService
+    | DeclaredNetwork
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -312,6 +319,8 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
     Table.IMAGES: PlainTable(Image, attrgetter("digest")),
     Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),
+    Table.POSTED_SERVICES: PlainTable(PostedService, attrgetter("service_id")),
+    Table.DECLARED_NETWORKS: PlainTable(DeclaredNetwork, attrgetter("use.name")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 

@@ -6,10 +6,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.errors import Denied
-from meshswarm.ids import JobId, NodeId, ServiceId
+from meshswarm.ids import JobId, NodeId, ServiceId, Version
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.docker_objects import DeclaredNetwork
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.job import JobSpec
+from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -18,6 +20,7 @@ from meshswarm.store import commands, job_commands, volume_commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
+from meshswarm.store.docker_commands import DeclareNetwork, PostService, ReleaseFile, RemoveNetwork
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transfer_commands import BeginTransfer, CancelTransfer
@@ -88,6 +91,10 @@ def about(name: str) -> list[Simple]:
         commands.PutSecret(name=f"{name}_key", **secret),
         commands.RemoveSecret(name=f"{name}_key"),
         commands.UseNewest(kind=FileKind.CONFIG, name=f"{name}_motd"),
+        PostService(spec=stack(name).services[0], version=Version(0), wording=""),
+        DeclareNetwork(network=DeclaredNetwork(use=NetworkUse(name=f"{name}_net"), posted="{}")),
+        RemoveNetwork(name=f"{name}_net"),
+        ReleaseFile(kind=FileKind.CONFIG, name=f"{name}_motd"),
         restore(name),
         CancelTransfer(id=name),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_data",)),

@@ -18,6 +18,7 @@ from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.commands import PutSecret, PutSecretsKey, RemoveConfig, RemoveSecret
+from meshswarm.store.docker_commands import ReleaseFile
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View, revision_key
 
@@ -94,6 +95,19 @@ def remove_config(transaction: Transaction, command: RemoveConfig) -> Effects:
 def remove_secret(transaction: Transaction, command: RemoveSecret) -> Effects:
     """Delete a secret that no service uses."""
     return _remove(transaction, FileKind.SECRET, command.name)
+
+
+def release_file(transaction: Transaction, command: ReleaseFile) -> Effects:
+    """Delete a config or secret that only the tasks of removed services may still use."""
+    view, kind, name = transaction.view, command.kind, command.name
+    present = {view.services[one].spec.name for one in services_using(view, kind, name)}
+    used_by = users_of(view, kind, name)
+    if used_by & present:
+        raise _in_use(kind, name, used_by & present)
+    if not used_by or view.file(kind, name) is None:
+        return _remove(transaction, kind, name)
+    _drop(transaction, kind, name)
+    return ((name, "removed"),)
 
 
 def _remove(transaction: Transaction, kind: FileKind, name: str) -> Effects:

@@ -3,6 +3,7 @@
 from typing import get_args
 
 from meshswarm.model.credential import Credential, CredentialKind
+from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
@@ -13,6 +14,7 @@ from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.credential_commands import CredentialCommand
+from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
@@ -50,4 +52,8 @@ NEWS |= News(
     classes=frozenset({BackupSpec}),
     attributes={ServiceSpec: frozenset({"backup"})},
     members={RunReason: frozenset({"BACKUP_FAILED"})},
+)
+NEWS |= News(
+    classes=frozenset({PostedService, DeclaredNetwork, *get_args(DockerCommand)}),
+    tables=frozenset({Table.POSTED_SERVICES, Table.DECLARED_NETWORKS}),
 )
