@@ -17,7 +17,12 @@ class TooLarge(Invalid):
     """The body of the request is beyond its limit."""
 
 
+class Unsupported(Invalid):
+    """The request asks for a change that is never made."""
+
+
 STATUSES = (
+    (Unsupported, HTTPStatus.NOT_IMPLEMENTED),
     (TooLarge, 413),
     (Invalid, HTTPStatus.BAD_REQUEST),
     (NotLoggedIn, HTTPStatus.UNAUTHORIZED),

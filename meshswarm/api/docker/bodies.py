@@ -48,7 +48,11 @@ LABELS = MapOf(str)
 
 async def json_of(request: Request, shape: Mapping[str, object]) -> tuple[Json, list[str]]:
     """Return the request's body in this shape, and the paths of its unknown fields."""
-    body = await body_of(request)
+    return conformed(decoded(request, await body_of(request)), shape)
+
+
+def decoded(request: Request, body: bytes) -> object:
+    """Return the JSON in the request's body. An empty body is an empty object."""
     kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if body and kind != "application/json":
         raise Invalid(f"unsupported Content-Type header ({kind[:80]}): must be 'application/json'")
@@ -56,7 +60,7 @@ async def json_of(request: Request, shape: Mapping[str, object]) -> tuple[Json, 
         plain = json.loads(body or b"null")
     except (ValueError, RecursionError) as error:
         raise Invalid(f"invalid JSON: {error}") from None
-    return conformed({} if plain is None else plain, shape)
+    return {} if plain is None else plain
 
 
 def conformed(plain: object, shape: Mapping[str, object]) -> tuple[Json, list[str]]:
@@ -136,3 +140,8 @@ def _scalar(value: Any, shape: object, path: str) -> Any:
 
 def _wrong(path: str, expected: str) -> Invalid:
     return Invalid(f"invalid JSON: {path or 'the body'} must be {expected}")
+
+
+def unknown_fields(paths: list[str]) -> list[str]:
+    """Return the warning for these fields. Like Docker, we accept a request that has them."""
+    return [f"unknown fields have no effect: {', '.join(paths[:20])}"] if paths else []

@@ -1,7 +1,11 @@
 """List the endpoints of Docker's API. The first one that fits a request answers it."""
 
-from meshswarm.api.docker import system
+from meshswarm.api.docker import files, logs, services, system, tasks
 
 ROUTES = [
     *system.ROUTES,
+    *services.ROUTES,
+    *tasks.ROUTES,
+    *logs.ROUTES,
+    *files.ROUTES,
 ]

@@ -1,0 +1,207 @@
+"""Create, list, inspect, relabel and remove configs and secrets."""
+
+import asyncio
+import base64
+import re
+from collections.abc import Iterator, Mapping
+
+from attrs import frozen
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from meshswarm.api.access import LOOKING
+from meshswarm.api.docker.bodies import LABELS, Json, json_of
+from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
+from meshswarm.api.docker.filters import Filters, filters_of
+from meshswarm.api.docker.lookup import find
+from meshswarm.api.docker.query import object_version, out_of_sequence
+from meshswarm.api.docker.replies import head, list_reply, reply
+from meshswarm.api.docker.specs.names import file_id
+from meshswarm.api.docker.specs.shape import DRIVER
+from meshswarm.client import Client
+from meshswarm.cluster.client_needs import TABLE_NEEDS
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.ids import Version
+from meshswarm.model.config import Config
+from meshswarm.model.file import FileKind, Secret
+from meshswarm.store.commands import PutConfig, PutSecret
+from meshswarm.store.docker_commands import ReleaseFile
+from meshswarm.store.view import Table, View
+
+TEMPLATING = "io.meshswarm.templating"
+"""The label that keeps the name of `Spec.Templating`. Docker's clients do not see it."""
+
+IDS_IN_A_TURN = 500
+"""How many ids a search computes before the manager's other work gets a turn."""
+
+_SHAPE = {"Name": str, "Labels": LABELS, "Data": str, "Driver": DRIVER, "Templating": DRIVER}
+_NAME = re.compile(r"[a-zA-Z0-9]([-_.a-zA-Z0-9]{0,62}[a-zA-Z0-9])?")
+
+
+@frozen
+class Files:
+    """The endpoints for one kind of files."""
+
+    kind: FileKind
+
+    def routes(self) -> list[Route]:
+        """Return the endpoints."""
+        path = f"/{self.kind.value}s"
+        return [
+            endpoint("GET", path, self.search),
+            endpoint("POST", f"{path}/create", self.create),
+            endpoint("GET", f"{path}/{{id}}", self.inspect),
+            endpoint("POST", f"{path}/{{id}}/update", self.update),
+            endpoint("DELETE", f"{path}/{{id}}", self.remove),
+        ]
+
+    async def search(self, request: Request) -> Response:
+        """Answer with the files that pass the filters."""
+        view = await self._state(request)
+        filters = filters_of(request, ("id", "name", "names", "label"))
+        return list_reply(request, self._rows(view, filters))
+
+    def _rows(self, view: View, filters: Filters) -> Iterator[Json | None]:
+        for name, row in self._table(view).items():
+            passes = (
+                filters.begins("name", name)
+                and filters.equals("names", name)
+                and filters.labelled(row.labels)
+                and ("id" not in filters or filters.begins("id", file_id(view, self.kind, name)))
+            )
+            yield self._shown(view, row) if passes else None
+
+    async def inspect(self, request: Request) -> Response:
+        """Answer with one file. The content of a secret is never shown."""
+        view = await self._state(request)
+        return reply(self._shown(view, await self._named(request, view)))
+
+    async def create(self, request: Request) -> Response:
+        """Create a file."""
+        client = client_for(request)
+        posted, _ = await json_of(request, _SHAPE)
+        name, data, noun = posted.get("Name", ""), _data_of(posted), self.kind.value
+        if not _NAME.fullmatch(name):
+            raise Invalid(
+                f"invalid name {name[:80]!r}, only 64 [a-zA-Z0-9-_.] characters allowed, "
+                "and the start and end character must be [a-zA-Z0-9]"
+            )
+        if not data:
+            raise Invalid(f"{noun} data must be larger than 0 bytes")
+        command = await self._put(client, name, data, _labels_of(posted), Version(0))
+        try:
+            await client.propose(command)
+        except Conflict:
+            if name in self._table(await self._state(request)):
+                raise Conflict(f"{noun} {name} already exists") from None
+            raise
+        return reply({"ID": file_id(await self._state(request), self.kind, name)}, 201)
+
+    async def update(self, request: Request) -> Response:
+        """Change the labels. `docker stack deploy` sends the same content again each time."""
+        client = client_for(request)
+        version = object_version(request, self.kind.value)
+        posted, _ = await json_of(request, _SHAPE)
+        row = await self._named(request, await self._state(request))
+        data, labels = _data_of(posted), _labels_of(posted)
+        labels.pop(TEMPLATING, None)
+        labels |= {key: text for key, text in row.labels.items() if key == TEMPLATING}
+        same = _relabelled(row, labels, version)
+        asked = await self._put(client, row.name, data, labels, version) if data else same
+        if posted.get("Name", row.name) != row.name or _content(asked) != _content(same):
+            raise Invalid(
+                "only updates to Labels are allowed",
+                hint=f"use a new name, or `meshswarm {self.kind.value} update {row.name} FILE`",
+            )
+        try:
+            await client.propose(same)
+        except Conflict:
+            raise out_of_sequence() from None
+        return Response()
+
+    async def remove(self, request: Request) -> Response:
+        """Remove a file that no service uses."""
+        client = client_for(request)
+        row = await self._named(request, await self._state(request))
+        try:
+            await client.propose(ReleaseFile(kind=self.kind, name=row.name))
+        except Conflict as error:
+            raise Invalid(error.message, hint=error.hint) from None  # Swarm answers with 400
+        return Response(status_code=204)
+
+    async def _state(self, request: Request) -> View:
+        is_secret = self.kind is FileKind.SECRET
+        return await state_for(request, TABLE_NEEDS[Table.SECRETS] if is_secret else LOOKING)
+
+    def _table(self, view: View) -> Mapping[str, Config | Secret]:
+        return view.secrets if self.kind is FileKind.SECRET else view.configs
+
+    async def _named(self, request: Request, view: View) -> Config | Secret:
+        text, table = request.path_params["id"], self._table(view)
+        if text in table:
+            return table[text]
+        found = {}
+        for count, (name, row) in enumerate(table.items(), start=1):
+            if (key := file_id(view, self.kind, name)).startswith(text):
+                found[key] = row
+            if count % IDS_IN_A_TURN == 0:
+                await asyncio.sleep(0)
+        return find(self.kind.value, text, found, {})
+
+    async def _put(
+        self, client: Client, name: str, data: bytes, labels: Json, version: Version
+    ) -> PutConfig | PutSecret:
+        if self.kind is FileKind.CONFIG:
+            return PutConfig(name=name, data=data, labels=labels, version=version)
+        return await client.sealed(name, data, labels=labels, version=version)
+
+    def _shown(self, view: View, row: Config | Secret) -> Json:
+        labels = dict(row.labels)
+        spec: Json = {"Name": row.name, "Labels": labels}
+        if isinstance(row, Config):
+            spec["Data"] = base64.b64encode(row.data).decode()
+        if templating := labels.pop(TEMPLATING, None):
+            spec["Templating"] = {"Name": templating}
+        key = file_id(view, self.kind, row.name)
+        return head(key, row.version, row.created_at_ms, row.updated_at_ms) | {"Spec": spec}
+
+
+def _data_of(posted: Json) -> bytes:
+    if posted.get("Driver"):
+        raise Invalid("drivers for secrets are not supported", hint="store the content itself")
+    try:
+        data = base64.b64decode(posted.get("Data", ""), validate=True)
+    except ValueError:
+        raise Invalid("invalid JSON: Data must be in base64") from None
+    if posted.get("Templating") and b"{{" in data:
+        raise Invalid(
+            "templates in configs and secrets are not filled in",
+            hint="store the final content, or put placeholders into the service's environment",
+        )
+    return data
+
+
+def _labels_of(posted: Json) -> dict[str, str]:
+    templating = posted.get("Templating", {}).get("Name")
+    return dict(posted.get("Labels", {})) | ({TEMPLATING: templating} if templating else {})
+
+
+def _relabelled(row: Config | Secret, labels: Json, version: Version) -> PutConfig | PutSecret:
+    if isinstance(row, Config):
+        return PutConfig(name=row.name, data=row.data, labels=labels, version=version)
+    return PutSecret(
+        name=row.name,
+        sealed=row.sealed,
+        digest=row.digest,
+        key_id=row.key_id,
+        labels=labels,
+        version=version,
+    )
+
+
+def _content(command: PutConfig | PutSecret) -> bytes:
+    return command.data if isinstance(command, PutConfig) else command.digest
+
+
+ROUTES = [route for kind in FileKind for route in Files(kind).routes()]

@@ -1,0 +1,123 @@
+"""Create, list, inspect, update and remove services."""
+
+import os
+from collections.abc import Iterator
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshswarm.api.docker.bodies import Json, json_of, unknown_fields
+from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
+from meshswarm.api.docker.filters import Filters, filters_of
+from meshswarm.api.docker.lookup import find
+from meshswarm.api.docker.query import flag, object_version, out_of_sequence
+from meshswarm.api.docker.registry_auth import take_login
+from meshswarm.api.docker.replies import list_reply, reply
+from meshswarm.api.docker.service_rows import service_row, service_status, shown_labels
+from meshswarm.api.docker.specs import changes
+from meshswarm.api.docker.specs.shape import SERVICE, with_defaults
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.ids import digest_id
+from meshswarm.model.service import Mode, Service
+from meshswarm.store.commands import RemoveService
+from meshswarm.store.view import View
+
+
+def named_service(request: Request, view: View) -> Service:
+    """Return the service that the request's path names."""
+    return find("service", request.path_params["id"], view.services, view.service_ids)
+
+
+async def list_services(request: Request) -> Response:
+    """Answer with the services that pass the filters."""
+    view = await state_for(request)
+    filters = filters_of(request, ("id", "name", "label", "mode", "runtime"))
+    filters.check_values("mode", [mode.value for mode in Mode])
+    return list_reply(request, _rows(view, filters, with_status=flag(request, "status")))
+
+
+def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json | None]:
+    for service in view.sorted_services():
+        if not (
+            filters.begins("id", service.id)
+            and filters.begins("name", service.spec.name)
+            and filters.equals("mode", service.spec.mode.value)
+            and filters.equals("runtime", "container")
+            and ("label" not in filters or filters.labelled(shown_labels(view, service)))
+        ):
+            yield None
+        elif with_status:
+            yield service_row(view, service) | {"ServiceStatus": service_status(view, service)}
+        else:
+            yield service_row(view, service)
+
+
+async def inspect_service(request: Request) -> Response:
+    """Answer with one service."""
+    view = await state_for(request)
+    row = service_row(view, named_service(request, view))
+    if flag(request, "insertDefaults"):
+        row["Spec"] = with_defaults(row["Spec"])
+    return reply(row)
+
+
+async def create_service(request: Request) -> Response:
+    """Create a service. One without a name gets a random one."""
+    client = client_for(request)
+    posted, unknown = await json_of(request, SERVICE)
+    name = posted.setdefault("Name", f"service-{digest_id(os.urandom(8))[:8]}")
+    view = await state_for(request)
+    command, warnings = changes.creation(view, posted)
+    warnings += await take_login(request, view, command)
+    try:
+        await client.propose(command)
+    except Conflict:
+        if name in (await state_for(request)).service_ids:
+            raise changes.name_taken(name) from None
+        raise
+    view = await state_for(request)
+    created = find("service", name, view.services, view.service_ids)
+    return reply({"ID": created.id, "Warnings": unknown_fields(unknown) + warnings}, 201)
+
+
+async def update_service(request: Request) -> Response:
+    """Give a service the posted spec, or its previous one."""
+    client = client_for(request)
+    version = object_version(request, "service")
+    goes_back = request.query_params.get("rollback", "")
+    if goes_back not in ("", "none", "previous"):
+        raise Invalid(f"unrecognized rollback option {goes_back[:40]}")
+    posted, unknown = await json_of(request, SERVICE)
+    view = await state_for(request)
+    service = named_service(request, view)
+    if service.version != version:
+        raise out_of_sequence()
+    if goes_back == "previous":
+        command, warnings = changes.rollback(view, service), list[str]()
+    else:
+        command, warnings = changes.update(view, service, posted)
+    warnings += await take_login(request, view, command)
+    try:
+        await client.propose(command)
+    except Conflict:
+        if named_service(request, await state_for(request)).version != version:
+            raise out_of_sequence() from None
+        raise
+    return reply({"Warnings": unknown_fields(unknown) + warnings or None})
+
+
+async def remove_service(request: Request) -> Response:
+    """Remove a service. Its tasks stop afterwards."""
+    client = client_for(request)
+    service = named_service(request, await state_for(request))
+    await client.propose(RemoveService(service_id=service.id))
+    return Response()
+
+
+ROUTES = (
+    endpoint("GET", "/services", list_services),
+    endpoint("POST", "/services/create", create_service),
+    endpoint("GET", "/services/{id}", inspect_service),
+    endpoint("POST", "/services/{id}/update", update_service),
+    endpoint("DELETE", "/services/{id}", remove_service),
+)

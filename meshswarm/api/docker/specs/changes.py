@@ -1,0 +1,171 @@
+"""Turn a client's request into the command that creates, updates or rolls back a service."""
+
+import re
+
+from attrs import evolve
+
+from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.specs.merging import merged
+from meshswarm.api.docker.specs.reading import Surroundings, our_spec
+from meshswarm.api.docker.specs.shape import as_swarm_keeps
+from meshswarm.api.docker.specs.wording import reworded, wording_of
+from meshswarm.api.docker.specs.writing import docker_spec
+from meshswarm.api.docker.swarm_networks import swarm_networks, target_id
+from meshswarm.api.exchange import Unsupported
+from meshswarm.entry.services import attached, is_own_proxy, labels_of
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.ids import Version
+from meshswarm.model.docker_objects import PostedService
+from meshswarm.model.entry import ENTRY
+from meshswarm.model.resolve import Resolve
+from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
+from meshswarm.registries.pins import known_digest, pinned
+from meshswarm.store.docker_commands import PostService
+from meshswarm.store.view import View
+
+MOST_FAULTS = 20
+"""How many faults of a spec a refusal lists."""
+
+_NAME = re.compile(r"[a-zA-Z0-9]([-_a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
+
+
+def shown_spec(view: View, service: Service) -> Json:
+    """Return the service's spec as Docker's clients see it."""
+    return reworded(docker_spec(view, service.spec), wording_for(view, service))
+
+
+def wording_for(view: View, service: Service) -> str:
+    """Return the wording of the last client that has posted the service; empty if none has."""
+    posted = view.posted_services.get(service.id)
+    return posted.wording if posted else ""
+
+
+def history_of(view: View, service: Service) -> PostedService | None:
+    """Return the service's spec before its last change, as `previous`; None if it had none.
+
+    If that change did not come through Docker's API, only the earlier tasks are known.
+    """
+    posted, rollout = view.posted_services.get(service.id), view.rollouts.get(service.id)
+    if posted is not None and posted.version == service.version:
+        return posted if posted.previous else None
+    if rollout is None or rollout.stable_revision == service.revision:
+        return None
+    wording = wording_for(view, service)
+    task = view.revisions[service.id][rollout.stable_revision].task
+    return PostedService(
+        service_id=service.id,
+        wording=wording,
+        previous=evolve(service.spec, task=task),
+        previous_wording=wording,
+        previous_revision=rollout.stable_revision,
+    )
+
+
+def creation(view: View, posted: Json) -> tuple[PostService, list[str]]:
+    """Return the command that creates the service, and warnings."""
+    name = posted["Name"]
+    if not _NAME.fullmatch(name):
+        raise Invalid(
+            f"name must be valid as a DNS name component, and {name[:80]!r} is not",
+            hint="use at most 63 letters, digits, - and _",
+        )
+    if name in view.service_ids:
+        raise name_taken(name)
+    around = Surroundings(view, swarm_networks(view), None)
+    kept = _kept(posted, around)
+    spec, found = our_spec(kept, around)
+    _refuse(found.faults)
+    spec = _with_digest(view, _with_entry(view, spec))
+    command = PostService(spec=spec, version=Version(0), wording=_wording(view, kept, spec))
+    return command, list(dict.fromkeys(found.warnings))
+
+
+def name_taken(name: str) -> Conflict:
+    """Return Swarm's refusal of a second service with this name."""
+    return Conflict(f"name conflicts with an existing object: service {name} already exists")
+
+
+def update(view: View, service: Service, posted: Json) -> tuple[PostService, list[str]]:
+    """Return the command that makes the posted changes, and warnings."""
+    present, shown = service.spec, shown_spec(view, service)
+    if posted.get("Name", present.name) != present.name:
+        raise Unsupported("renaming services is not supported")
+    around = Surroundings(view, swarm_networks(view), present)
+    kept = _kept(posted | {"Name": present.name}, around)
+    (before, known), (after, found) = our_spec(shown, around), our_spec(kept, around)
+    found = found.since(known)
+    _refuse(found.faults)
+    if after.mode is not present.mode:
+        raise Unsupported("service mode change is not allowed")
+    spec = evolve(merged(before, after, present), stack=present.stack)
+    _refuse(_beyond_runtime(present, spec))
+    if labels_of(present) is None:
+        spec = _with_entry(view, spec)
+    if spec.task.image != present.task.image:
+        spec = _with_digest(view, pinned(spec, ""))
+    is_forced = kept["TaskTemplate"]["ForceUpdate"] != shown["TaskTemplate"]["ForceUpdate"]
+    command = PostService(
+        spec=spec,
+        version=service.version,
+        wording=_wording(view, kept, spec),
+        restarts=is_forced or spec.mode.is_job,  # Swarm runs a job again at each update
+    )
+    return command, found.warnings
+
+
+def rollback(view: View, service: Service) -> PostService:
+    """Return the command that gives the service its previous spec."""
+    history = history_of(view, service)
+    if history is None or history.previous is None:
+        raise Invalid(f"service {service.spec.name} does not have a previous spec")
+    return PostService(
+        spec=history.previous,
+        version=service.version,
+        wording=history.previous_wording,
+        back_to=history.previous_revision,
+    )
+
+
+def _kept(posted: Json, around: Surroundings) -> Json:
+    kept = as_swarm_keeps(posted)
+    for one in kept["TaskTemplate"].get("Networks", ()):
+        one["Target"] = target_id(one.get("Target", ""), around.networks)
+    return kept
+
+
+def _refuse(faults: list[str]) -> None:
+    if faults:
+        raise Invalid(faults[0], details=faults[1:MOST_FAULTS])
+
+
+def _beyond_runtime(present: ServiceSpec, spec: ServiceSpec) -> list[str]:
+    """Return the changes that do not go with the parts of the spec that Docker cannot show."""
+    old, new = present.task, spec.task
+    if new.network_service and (new.networks or new.network_mode):
+        return [f"Networks: {spec.name} shares the network of {new.network_service}"]
+    if new.runtime is RuntimeKind.DOCKER:
+        return []
+    parts = ("image", "mounts", "networks", "network_mode", "options")
+    changed = [part for part in parts if getattr(old, part) != getattr(new, part)]
+    return [f"{spec.name} runs plain processes, which have no {part}" for part in changed]
+
+
+def _with_entry(view: View, spec: ServiceSpec) -> ServiceSpec:
+    """Add the network of the HTTP entry for Traefik's labels, as a deploy does."""
+    neighbours = (one.spec for one in view.services_of(spec.stack or ""))
+    if ENTRY in view.service_ids and labels_of(spec):
+        return spec if any(map(is_own_proxy, (spec, *neighbours))) else attached(spec)
+    return spec
+
+
+def _with_digest(view: View, spec: ServiceSpec) -> ServiceSpec:
+    """Pin an image that was pushed to the cluster. Docker's clients ask registries themselves."""
+    return pinned(spec, known_digest(view, spec, Resolve.NEVER) or "")
+
+
+def _wording(view: View, kept: Json, spec: ServiceSpec) -> str:
+    translated = docker_spec(view, spec)
+    if spec.task.image_digest:  # as in Swarm, the client sees which digest runs
+        image = translated["TaskTemplate"]["ContainerSpec"]["Image"]
+        kept["TaskTemplate"]["ContainerSpec"]["Image"] = image
+    return wording_of(kept, translated)

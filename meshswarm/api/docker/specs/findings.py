@@ -1,0 +1,20 @@
+"""Collect what is wrong with a posted spec, and what has no effect."""
+
+from attrs import Factory, define
+
+
+@define
+class Findings:
+    """Sentences for the client. Each begins with the field that it is about."""
+
+    faults: list[str] = Factory(list)
+    warnings: list[str] = Factory(list)
+
+    def since(self, before: "Findings") -> "Findings":
+        """Return the new findings. An update is not refused for what the service already has."""
+        return Findings(_new(self.faults, before.faults), _new(self.warnings, before.warnings))
+
+
+def _new(now: list[str], before: list[str]) -> list[str]:
+    known = set(before)
+    return [one for one in dict.fromkeys(now) if one not in known]

@@ -1,0 +1,173 @@
+"""List the fields of Docker's `ServiceSpec` (API 1.47), and the values that Swarm fills in."""
+
+from copy import deepcopy
+
+from meshswarm.api.docker.bodies import COUNT, LABELS, Json, Kept
+
+SECOND = 1_000_000_000
+
+DRIVER = {"Name": str, "Options": LABELS}
+
+_PORT = range(65_536)
+_FILE_MODE = range(1 << 32)
+_FILE = {"Name": Kept(str), "UID": Kept(str), "GID": Kept(str), "Mode": Kept(_FILE_MODE)}
+_NETWORKS = [{"Target": str, "Aliases": [str], "DriverOpts": LABELS}]
+
+_MOUNT = {
+    "Type": ("bind", "volume", "tmpfs", "image"),
+    "Source": str,
+    "Target": str,
+    "ReadOnly": bool,
+    "Consistency": str,
+    "BindOptions": {
+        "Propagation": ("rprivate", "private", "rshared", "shared", "rslave", "slave"),
+        "NonRecursive": bool,
+        "CreateMountpoint": bool,
+        "ReadOnlyNonRecursive": bool,
+        "ReadOnlyForceRecursive": bool,
+    },
+    "VolumeOptions": {"NoCopy": bool, "Labels": LABELS, "Subpath": str, "DriverConfig": DRIVER},
+    "ImageOptions": {"Subpath": str},
+    "TmpfsOptions": {"SizeBytes": COUNT, "Mode": _FILE_MODE, "Options": [[str]]},
+}
+
+_PRIVILEGES = {
+    "CredentialSpec": {"Config": str, "File": str, "Registry": str},
+    "SELinuxContext": {
+        "Disable": Kept(bool),
+        **dict.fromkeys(("User", "Role", "Type", "Level"), Kept(str)),
+    },
+    "Seccomp": {"Mode": ("default", "unconfined", "custom"), "Profile": str},
+    "AppArmor": {"Mode": ("default", "disabled")},
+    "NoNewPrivileges": Kept(bool),
+}
+
+_CONTAINER = {
+    **dict.fromkeys(("Image", "Hostname", "Dir", "User", "StopSignal", "Isolation"), str),
+    **dict.fromkeys(("TTY", "OpenStdin", "ReadOnly"), bool),
+    **{key: [str] for key in ("Command", "Args", "Env", "Groups", "Hosts")},
+    "Labels": LABELS,
+    "Privileges": _PRIVILEGES,
+    "Init": Kept(bool),
+    "Mounts": [_MOUNT],
+    "StopGracePeriod": Kept(COUNT),
+    "Healthcheck": {
+        "Test": [str],
+        **dict.fromkeys(("Interval", "Timeout", "StartPeriod", "StartInterval", "Retries"), COUNT),
+    },
+    "DNSConfig": {"Nameservers": [str], "Search": [str], "Options": [str]},
+    "Secrets": [{"File": _FILE, "SecretID": str, "SecretName": str}],
+    "Configs": [{"File": _FILE, "Runtime": {}, "ConfigID": str, "ConfigName": str}],
+    "Sysctls": LABELS,
+    "CapabilityAdd": [str],
+    "CapabilityDrop": [str],
+    "Ulimits": [{"Name": str, "Soft": Kept(int), "Hard": Kept(int)}],
+    "OomScoreAdj": range(-1_000, 1_001),
+}
+
+_GENERIC = {
+    "NamedResourceSpec": {"Kind": str, "Value": str},
+    "DiscreteResourceSpec": {"Kind": str, "Value": COUNT},
+}
+
+_TASK = {
+    "ContainerSpec": _CONTAINER,
+    "Resources": {
+        "Limits": {"NanoCPUs": COUNT, "MemoryBytes": COUNT, "Pids": int},
+        "Reservations": {"NanoCPUs": COUNT, "MemoryBytes": COUNT, "GenericResources": [_GENERIC]},
+    },
+    "RestartPolicy": {
+        "Condition": ("none", "on-failure", "any"),
+        **dict.fromkeys(("Delay", "MaxAttempts", "Window"), Kept(COUNT)),
+    },
+    "Placement": {
+        "Constraints": [str],
+        "Preferences": [{"Spread": {"SpreadDescriptor": Kept(str)}}],
+        "MaxReplicas": COUNT,
+        "Platforms": [{"Architecture": str, "OS": str}],
+    },
+    "Networks": _NETWORKS,
+    "LogDriver": DRIVER,
+    "ForceUpdate": COUNT,
+    "Runtime": ("container",),
+}
+
+_UPDATE = {
+    "Parallelism": COUNT,
+    "Delay": COUNT,
+    "FailureAction": ("pause", "continue", "rollback"),
+    "Monitor": COUNT,
+    "MaxFailureRatio": float,
+    "Order": ("stop-first", "start-first"),
+}
+
+SERVICE = {
+    "Name": str,
+    "Labels": LABELS,
+    "TaskTemplate": _TASK,
+    "Mode": {
+        "Replicated": {"Replicas": Kept(COUNT)},
+        "Global": {},
+        "ReplicatedJob": {"MaxConcurrent": Kept(COUNT), "TotalCompletions": Kept(COUNT)},
+        "GlobalJob": {},
+    },
+    "UpdateConfig": _UPDATE,
+    "RollbackConfig": _UPDATE,
+    "Networks": _NETWORKS,
+    "EndpointSpec": {
+        "Mode": ("vip", "dnsrr"),
+        "Ports": [
+            {
+                "Name": str,
+                "Protocol": ("tcp", "udp", "sctp"),
+                "TargetPort": _PORT,
+                "PublishedPort": _PORT,
+                "PublishMode": ("ingress", "host"),
+            }
+        ],
+    },
+}
+
+_ROLLOUT = {"Parallelism": 0, "FailureAction": "pause", "MaxFailureRatio": 0, "Order": "stop-first"}
+
+
+def as_swarm_keeps(posted: Json) -> Json:
+    """Return a posted spec with the values that Swarm returns for missing ones."""
+    spec = deepcopy(posted)
+    spec.setdefault("Labels", {})
+    task = spec.setdefault("TaskTemplate", {})
+    _fill(task, {"ForceUpdate": 0, "Runtime": "container", "ContainerSpec": {}})
+    _fill(task["ContainerSpec"], {"Isolation": "default"})
+    if networks := spec.pop("Networks", None):  # their place before API 1.25
+        task.setdefault("Networks", networks)
+    for mount in task["ContainerSpec"].get("Mounts", ()):
+        _fill(mount, {"Type": "bind"})
+    _fill(task.get("RestartPolicy"), {"Condition": "any", "MaxAttempts": 0})
+    mode = spec["Mode"] = spec.get("Mode") or {"Replicated": {}}
+    _fill(mode.get("Replicated"), {"Replicas": 1})
+    if (job := mode.get("ReplicatedJob")) is not None:
+        job.setdefault("TotalCompletions", job.setdefault("MaxConcurrent", 1))
+    _fill(spec.get("UpdateConfig"), _ROLLOUT)
+    _fill(spec.get("RollbackConfig"), _ROLLOUT)
+    _fill(spec.get("EndpointSpec"), {"Mode": "vip"})
+    for port in spec.get("EndpointSpec", {}).get("Ports", ()):
+        _fill(port, {"Protocol": "tcp", "PublishMode": "ingress"})
+    return spec
+
+
+def with_defaults(kept: Json) -> Json:
+    """Return the spec with all values that are in force, as `insertDefaults` asks."""
+    spec = deepcopy(kept)
+    task = spec["TaskTemplate"]
+    _fill(task, {"Resources": {}, "RestartPolicy": {}, "Placement": {}})
+    _fill(task["ContainerSpec"], {"StopGracePeriod": 10 * SECOND, "DNSConfig": {}})
+    _fill(task["RestartPolicy"], {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
+    for key in ("UpdateConfig", "RollbackConfig"):
+        _fill(spec.setdefault(key, _ROLLOUT | {"Parallelism": 1}), {"Monitor": 5 * SECOND})
+    return spec
+
+
+def _fill(fields: Json | None, defaults: Json) -> None:
+    if fields is not None:
+        for key, value in defaults.items():
+            fields.setdefault(key, value)

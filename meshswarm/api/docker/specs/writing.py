@@ -1,0 +1,218 @@
+"""Write our spec of a service as Docker's. What Docker has no field for is left out."""
+
+import base64
+
+from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.replies import nanoseconds
+from meshswarm.api.docker.specs import names
+from meshswarm.model.file import FileKind
+from meshswarm.model.network import Port
+from meshswarm.model.rollout import UpdatePolicy
+from meshswarm.model.service import Mode, RuntimeKind, ServiceSpec, TaskSpec
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.store.view import View
+
+
+def docker_spec(view: View, spec: ServiceSpec) -> Json:
+    """Return Docker's `ServiceSpec`."""
+    ports = [port_config(port) for port in spec.task.ports]
+    return {
+        "Name": spec.name,
+        "Labels": labels_of(spec),
+        "TaskTemplate": task_template(view, spec.task),
+        "Mode": _mode(spec),
+        "UpdateConfig": _update_config(spec.update),
+        "RollbackConfig": _update_config(spec.rollback),
+        "EndpointSpec": _given(Mode=spec.endpoint_mode.value, Ports=ports),
+    }
+
+
+def labels_of(spec: ServiceSpec) -> dict[str, str]:
+    """Return the service's labels, with the one by which `docker stack` finds it."""
+    return {**spec.labels, names.STACK_LABEL: spec.stack} if spec.stack else dict(spec.labels)
+
+
+def port_config(port: Port) -> Json:
+    """Return Docker's `PortConfig`."""
+    return _given(
+        Protocol=port.protocol.value,
+        TargetPort=port.target,
+        PublishedPort=port.published,
+        PublishMode="ingress" if port.is_ingress else "host",
+    )
+
+
+def task_template(view: View, task: TaskSpec) -> Json:
+    """Return Docker's `TaskSpec`. Clients expect a `ContainerSpec` even for a plain process."""
+    restart, logging = task.restart, task.options.get("logging", {})
+    return _given(
+        ContainerSpec=_container(view, task),
+        Resources=_resources(task),
+        RestartPolicy={
+            "Condition": restart.condition.value,
+            "Delay": nanoseconds(restart.delay_s),
+            "MaxAttempts": restart.max_attempts,
+            **_given(Window=nanoseconds(restart.window_s)),
+        },
+        Placement=_placement(task),
+        Networks=_networks(task),
+        LogDriver=_given(Name=logging.get("driver"), Options=logging.get("options")),
+    ) | {"ForceUpdate": 0, "Runtime": "container"}
+
+
+def _given(**fields: object) -> Json:
+    """Return the fields that are not empty, as Go's `omitempty` does."""
+    return {key: value for key, value in fields.items() if value}
+
+
+def _mode(spec: ServiceSpec) -> Json:
+    if spec.mode.is_global:
+        return {"GlobalJob" if spec.mode.is_job else "Global": {}}
+    if spec.mode is Mode.REPLICATED:
+        return {"Replicated": {"Replicas": spec.replicas}}
+    together = spec.max_concurrent or spec.replicas
+    return {"ReplicatedJob": {"MaxConcurrent": together, "TotalCompletions": spec.replicas}}
+
+
+def _update_config(policy: UpdatePolicy) -> Json:
+    return {
+        "Parallelism": policy.parallelism,
+        **_given(Delay=nanoseconds(policy.delay_s), Monitor=nanoseconds(policy.monitor_s)),
+        "FailureAction": policy.failure_action.value,
+        "MaxFailureRatio": policy.max_failure_ratio,
+        "Order": policy.order.value,
+    }
+
+
+def _resources(task: TaskSpec) -> Json:
+    limits, reserved = task.limits, task.reservations
+    generic: list[Json] = []
+    for one in task.devices:
+        if not one.capabilities and one.ids:
+            generic += ({"NamedResourceSpec": {"Kind": one.kind, "Value": i}} for i in one.ids)
+        elif not one.capabilities and one.count:
+            generic.append({"DiscreteResourceSpec": {"Kind": one.kind, "Value": one.count}})
+    return _given(
+        Limits=_given(NanoCPUs=limits.nano_cpus, MemoryBytes=limits.memory_bytes, Pids=limits.pids),
+        Reservations=_given(
+            NanoCPUs=reserved.nano_cpus, MemoryBytes=reserved.memory_bytes, GenericResources=generic
+        ),
+    )
+
+
+def _placement(task: TaskSpec) -> Json:
+    system, architecture = (*(task.platform or "").split("/"), "")[:2]
+    return _given(
+        Constraints=[str(one) for one in task.constraints],
+        Preferences=[{"Spread": {"SpreadDescriptor": key}} for key in task.placement.spread_over],
+        MaxReplicas=task.placement.max_replicas_per_node,
+        Platforms=task.platform and [_given(Architecture=architecture, OS=system)],
+    )
+
+
+def _networks(task: TaskSpec) -> list[Json]:
+    if task.network_mode is not None:
+        return [{"Target": names.network_id(task.network_mode.value)}]
+    return [
+        _given(
+            Target=names.network_id(use.name),
+            Aliases=list(use.aliases),
+            DriverOpts=use.endpoint.get("driver_opts"),
+        )
+        for use in task.networks
+    ]
+
+
+def _container(view: View, task: TaskSpec) -> Json:
+    options, image = task.options, task.image or ""
+    hosts = (one.partition(":") for one in options.get("extra_hosts", ()))
+    limits = sorted(options.get("ulimits", {}).items())
+    variables = [f"{name}={text}" for name, text in sorted(task.environment.items())]
+    return _given(
+        Image=f"{image}@{task.image_digest}" if task.image_digest and "@" not in image else image,
+        Labels=dict(task.labels),
+        Command=[""] if task.entrypoint == () else list(task.entrypoint or ()),
+        Args=list(task.command or ()),
+        Env=[*variables, *task.unset_variables],
+        Dir=task.working_dir,
+        User=task.user,
+        **{key: options.get(name) for key, name in names.SAME_OPTIONS.items()},
+        Privileges=_privileges(task),
+        StopSignal=task.stop_signal,
+        Mounts=[_mount(mount) for mount in task.mounts],
+        Healthcheck=_healthcheck(task),
+        Hosts=[f"{address} {name}" for name, _, address in hosts],
+        DNSConfig=_given(**{key: options.get(name) for key, name in names.DNS_OPTIONS.items()}),
+        Secrets=_files(view, task, FileKind.SECRET),
+        Configs=_files(view, task, FileKind.CONFIG),
+        Ulimits=[{"Name": name, "Soft": one["soft"], "Hard": one["hard"]} for name, one in limits],
+        Isolation=options.get("isolation") or "default",
+    ) | {"StopGracePeriod": nanoseconds(task.stop_grace_period_s)}
+
+
+def _privileges(task: TaskSpec) -> Json:
+    given = dict(map(names.security_option, task.options.get("security_opt", ())))
+    parts = {key: given.get(f"label={key.lower()}") for key in ("User", "Role", "Type", "Level")}
+    profile = given.get("seccomp", "")
+    seccomp = {"Mode": "unconfined"} if profile == "unconfined" else {}
+    if profile.startswith("{"):
+        seccomp = {"Mode": "custom", "Profile": base64.b64encode(profile.encode()).decode()}
+    return _given(
+        SELinuxContext=_given(Disable="label=disable" in given, **parts),
+        Seccomp=seccomp,
+        AppArmor=given.get("apparmor") == "unconfined" and {"Mode": "disabled"},
+        NoNewPrivileges=given.get("no-new-privileges") in ("", "true"),
+    )
+
+
+def _mount(mount: Mount) -> Json:
+    is_bind = mount.kind is MountKind.BIND
+    flags = {key: mount.recursive == word for key, word in names.RECURSIVE.items()}
+    creates = is_bind and mount.create_host_path
+    return _given(
+        Type=mount.kind.value,
+        Source=mount.source,
+        Target=mount.target,
+        ReadOnly=mount.read_only,
+        BindOptions=_given(Propagation=mount.propagation, CreateMountpoint=creates, **flags),
+        VolumeOptions=_given(
+            NoCopy=mount.no_copy,
+            Labels=dict(mount.labels),
+            Subpath=mount.kind is MountKind.VOLUME and mount.subpath,
+            DriverConfig=_given(Name=mount.driver, Options=dict(mount.driver_options)),
+        ),
+        ImageOptions=_given(Subpath=mount.kind is MountKind.IMAGE and mount.subpath),
+        TmpfsOptions=_given(SizeBytes=mount.size_bytes, Mode=mount.mode),
+    )
+
+
+def _healthcheck(task: TaskSpec) -> Json:
+    check = task.healthcheck
+    if task.healthcheck_disabled or check is None:
+        return {"Test": ["NONE"]} if task.healthcheck_disabled else {}
+    times = {
+        key: nanoseconds(getattr(check, f"{name}_s"))
+        for key, name in names.HEALTH_TIMES.items()
+        if name not in check.inherited
+    }
+    retries = 0 if "retries" in check.inherited else check.retries
+    return _given(Test=list(check.test), Retries=retries, **times)
+
+
+def _files(view: View, task: TaskSpec, kind: FileKind) -> list[Json]:
+    noun = names.FILE_NOUNS[kind]
+    usual = 0o444 if task.runtime is RuntimeKind.DOCKER else 0o400
+    return [
+        {
+            "File": {
+                "Name": use.target,
+                "UID": str(use.uid or 0),
+                "GID": str(use.gid or 0),
+                "Mode": usual if use.mode is None else use.mode,
+            },
+            f"{noun}ID": names.file_id(view, kind, use.source),
+            f"{noun}Name": use.source,
+        }
+        for use in task.files
+        if use.kind is kind
+    ]

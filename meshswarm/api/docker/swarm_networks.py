@@ -1,0 +1,204 @@
+"""Show the networks of services as networks with the scope `swarm`, and read new ones. Pure."""
+
+import json
+import re
+from collections.abc import Mapping
+from ipaddress import ip_address, ip_network
+
+from attrs import frozen
+
+from meshswarm.api.docker.bodies import LABELS, Json, Kept
+from meshswarm.api.docker.lookup import find
+from meshswarm.api.docker.replies import encoded, head, time_text
+from meshswarm.api.docker.specs.names import network_id
+from meshswarm.errors import Denied, Invalid
+from meshswarm.model.docker_objects import DeclaredNetwork
+from meshswarm.model.network import ENCRYPTED, NetworkMode, NetworkUse
+from meshswarm.store.view import View
+
+MODES = {network_id(mode.value): mode for mode in NetworkMode}
+"""Docker's predefined networks by id. A service in one of them has a `network_mode`."""
+
+CREATE = {
+    **dict.fromkeys(("Name", "Driver", "Scope"), str),
+    **dict.fromkeys(("Internal", "Attachable", "Ingress", "ConfigOnly", "CheckDuplicate"), bool),
+    "EnableIPv4": Kept(bool),
+    "EnableIPv6": bool,
+    "IPAM": {
+        "Driver": str,
+        "Options": LABELS,
+        "Config": [{"Subnet": str, "IPRange": str, "Gateway": str, "AuxiliaryAddresses": LABELS}],
+    },
+    "ConfigFrom": {"Network": str},
+    "Options": LABELS,
+    "Labels": LABELS,
+}
+
+_NAME = re.compile(r"[a-zA-Z0-9][-_.a-zA-Z0-9]{0,127}")
+
+
+@frozen
+class SwarmNetwork:
+    """A network that is declared, or that a service is in."""
+
+    use: NetworkUse
+    created_at_ms: int = 0
+    declared: DeclaredNetwork | None = None
+
+    @property
+    def name(self) -> str:
+        """The network's name."""
+        return self.use.name
+
+    @property
+    def posted(self) -> Json:
+        """The request that declared the network; empty if a deploy has made it."""
+        return json.loads(self.declared.posted) if self.declared else {}
+
+    @property
+    def driver(self) -> str:
+        """Docker's name of the driver."""
+        usual = self.use.driver if self.use.why_local else "overlay"
+        return str(self.posted.get("Driver", usual))
+
+    @property
+    def warnings(self) -> list[str]:
+        """The parts of the declaration that have no effect."""
+        posted = self.posted
+        unused = ["IPAM"] if posted.get("IPAM", {}).get("Config") else []
+        unused += ["EnableIPv6"] if "EnableIPv6" in posted else []
+        unused += [f"option {key}" for key in posted.get("Options", ()) if key != ENCRYPTED]
+        if not unused or self.use.why_local:
+            return []
+        return [
+            f"network {self.name}: {', '.join(unused)} has no effect: a network across hosts "
+            "gets its IPv4 subnet and its MTU from the cluster"
+        ]
+
+
+def swarm_networks(view: View) -> dict[str, SwarmNetwork]:
+    """Return all networks by id. The oldest service that defines a network describes it."""
+    found: dict[str, SwarmNetwork] = {}
+    for service in sorted(view.services.values(), key=lambda one: (one.created_at_ms, one.id)):
+        for use in service.spec.task.networks:
+            known = found.get(use.name)
+            if known is None or (known.use.external and not use.external):
+                found[use.name] = SwarmNetwork(use, service.created_at_ms)
+    for name, row in view.declared_networks.items():
+        found[name] = SwarmNetwork(row.use, row.created_at_ms, row)
+    return {network_id(name): found[name] for name in sorted(found)}
+
+
+def network_of(view: View, use: NetworkUse) -> SwarmNetwork:
+    """Return the network of a task, without a search through all services."""
+    row = view.declared_networks.get(use.name)
+    return SwarmNetwork(row.use, row.created_at_ms, row) if row else SwarmNetwork(use)
+
+
+def target_id(text: str, networks: Mapping[str, SwarmNetwork]) -> str:
+    """Return the id of the network that a client names, which may be a predefined one."""
+    ids = {one.name: key for key, one in networks.items()}
+    ids |= {mode.value: key for key, mode in MODES.items()}
+    return find("network", text, {key: key for key in ids.values()}, ids)
+
+
+def predefined(mode: NetworkMode) -> SwarmNetwork:
+    """Return one of the networks that every engine has."""
+    use = NetworkUse(name=mode.value)
+    driver = "null" if mode is NetworkMode.NONE else mode.value
+    return SwarmNetwork(use, declared=DeclaredNetwork(use=use, posted=encoded({"Driver": driver})))
+
+
+def declaration(posted: Json) -> DeclaredNetwork:
+    """Return the network that a request creates. Only the driver `overlay` spans hosts."""
+    name, driver = posted.get("Name", ""), posted.get("Driver", "bridge")
+    if network_id(name) in MODES or name == "default":
+        raise Denied(f"{name} is a pre-defined network and cannot be created")
+    if not _NAME.fullmatch(name):
+        raise Invalid(f"invalid network name {name[:80]!r}", hint="use letters, digits, and -_.")
+    if posted.get("Ingress"):
+        raise Invalid("there is no ingress network: each node forwards published ports by itself")
+    ipam = posted.get("IPAM", {})
+    if posted.get("ConfigOnly") or posted.get("ConfigFrom") or posted.get("EnableIPv4") is False:
+        raise Invalid("a network for services needs IPv4, and cannot use ConfigOnly or ConfigFrom")
+    if ipam.get("Driver", "default") != "default":
+        raise Invalid("a network for services has the IPAM driver `default`")
+    options, is_overlay = posted.get("Options", {}), driver == "overlay"
+    ranges = [_compose_range(one) for one in ipam.get("Config", ())]
+    use = NetworkUse(
+        name=name,
+        internal=posted.get("Internal", False),
+        labels=posted.get("Labels", {}),
+        driver="bridge" if is_overlay else driver,
+        driver_options={k: v for k, v in options.items() if k == ENCRYPTED or not is_overlay},
+        ipv6=None if is_overlay else posted.get("EnableIPv6"),
+        ipam={"config": ranges} if ranges and not is_overlay else {},
+    )
+    return DeclaredNetwork(use=use, posted=encoded(posted | {"Driver": driver}))
+
+
+_RANGE_KEYS = {
+    "Subnet": "subnet",
+    "IPRange": "ip_range",
+    "Gateway": "gateway",
+    "AuxiliaryAddresses": "aux_addresses",
+}
+
+
+def _compose_range(posted: Json) -> Json:
+    for key in posted.keys() - {"AuxiliaryAddresses"}:
+        try:
+            ip_address(posted[key]) if key == "Gateway" else ip_network(posted[key])
+        except ValueError as error:
+            raise Invalid(f"IPAM.Config.{key}: {error!s:.200}") from None
+    return {_RANGE_KEYS[key]: value for key, value in posted.items()}
+
+
+def _ranges(view: View, use: NetworkUse) -> list[Json]:
+    if (row := view.networks.get(use.name)) is not None:
+        return [{"Subnet": row.subnet}]
+    return [
+        {key: one[name] for key, name in _RANGE_KEYS.items() if name in one}
+        for one in use.ipam.get("config", ())
+    ]
+
+
+def network_row(view: View, network: SwarmNetwork) -> Json:
+    """Return the network as `GET /networks` lists it."""
+    use = network.use
+    return {
+        "Name": use.name,
+        "Id": network_id(use.name),
+        "Created": time_text(network.created_at_ms),
+        "Scope": "swarm",
+        "Driver": network.driver,
+        "EnableIPv4": True,
+        "EnableIPv6": bool(use.ipv6),
+        "IPAM": {"Driver": "default", "Options": None, "Config": _ranges(view, use)},
+        "Internal": use.internal,
+        "Attachable": network.posted.get("Attachable", False),
+        "Ingress": False,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": {},
+        "Options": dict(use.driver_options),
+        "Labels": dict(use.labels),
+    }
+
+
+def attached_network(view: View, network: SwarmNetwork) -> Json:
+    """Return the network as a task's `NetworksAttachments` show it."""
+    use, driver, at_ms = network.use, {"Name": network.driver}, network.created_at_ms
+    version = network.declared.version if network.declared else 0
+    subnets = [{"Subnet": one["Subnet"]} for one in _ranges(view, use) if "Subnet" in one]
+    return head(network_id(use.name), version, at_ms, at_ms) | {
+        "Spec": {
+            "Name": use.name,
+            "Labels": dict(use.labels),
+            "DriverConfiguration": driver,
+            "Internal": use.internal,
+            "Scope": "swarm",
+        },
+        "DriverState": driver,
+        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": subnets},
+    }

@@ -1,0 +1,162 @@
+"""Show tasks as Docker's `Task`. Pure.
+
+A list may have tens of thousands of tasks, so they are written as text, and the parts that the
+tasks of a revision share are encoded once.
+"""
+
+import re
+from json.encoder import encode_basestring_ascii as quoted
+
+from attrs import frozen
+
+from meshswarm.api.docker.replies import encoded, time_text
+from meshswarm.api.docker.specs.wording import reworded
+from meshswarm.api.docker.specs.writing import task_template
+from meshswarm.api.docker.swarm_networks import attached_network, network_of
+from meshswarm.ids import ServiceId
+from meshswarm.model.addresses import PREFIX
+from meshswarm.model.network import NetworkUse
+from meshswarm.model.service import Mode
+from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.store.view import View
+
+STATES = {state: state.label for state in TaskState} | {TaskState.LOST: "orphaned"}
+
+DESIRED_STATES = (*STATES.values(), "allocated", "remove")
+"""The values that the filter `desired-state` accepts."""
+
+_DESIRED = {state: state.label for state in DesiredState}
+_ERRORS = frozenset({TaskState.FAILED, TaskState.REJECTED, TaskState.LOST})
+_WELL = (Health.NONE, Health.HEALTHY)
+_PUBLISHED = re.compile(r".*:([0-9]+)->([0-9]+)/([a-z]+)")
+
+
+def state_of(task: Task) -> str:
+    """Return Docker's state. Proxies send requests to `running` tasks, so these must be ready."""
+    status = task.status
+    if status.state is TaskState.RUNNING and status.health not in _WELL:
+        return "starting"
+    return STATES[status.state]
+
+
+def desired_of(task: Task, *, is_job: bool) -> str:
+    """Return Docker's desired state."""
+    if task.desired is DesiredState.RUNNING and is_job:
+        return "complete"
+    if task.desired <= DesiredState.RUNNING and task.status.state >= TaskState.COMPLETE:
+        return "shutdown"
+    return _DESIRED[task.desired]
+
+
+@frozen
+class _Shared:
+    """What the tasks of one revision have in common."""
+
+    text: str
+    mode: Mode | None
+    networks: tuple[tuple[str, str], ...]
+    """Each network's name and JSON."""
+    host_ports: frozenset[str]
+
+
+class TaskWriter:
+    """Writes the tasks of one view."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._shared: dict[tuple[ServiceId, int], _Shared] = {}
+        self._networks: dict[str, str] = {}
+
+    def text(self, task: Task) -> str:
+        """Return the task as JSON."""
+        shared = self._shared.get((task.service_id, task.revision)) or self._share(task)
+        is_job = shared.mode is not None and shared.mode.is_job
+        # Swarm counts the slots of a job from 0, and its command line waits for slot 0.
+        slot = task.slot - 1 if shared.mode is Mode.REPLICATED_JOB else task.slot
+        since = time_text(task.status.since_ms or task.created_at_ms)
+        rest = f',"Slot":{slot}' if slot else ""
+        if task.node_id is not None:
+            rest += f',"NodeID":{quoted(task.node_id)}'
+        if shared.networks:
+            rest += f',"NetworksAttachments":[{_attachments(task, shared)}]'
+        if task.devices:
+            rest += f',"GenericResources":{_devices(task)}'
+        return (
+            f'{{"ID":{quoted(task.id)},"Version":{{"Index":{task.version}}},'
+            f'"CreatedAt":"{time_text(task.created_at_ms)}","UpdatedAt":"{since}",{shared.text},'
+            f'"Status":{{"Timestamp":"{since}",{_status(task, shared)}}},'
+            f'"DesiredState":"{desired_of(task, is_job=is_job)}"{rest}}}'
+        )
+
+    def _share(self, task: Task) -> _Shared:
+        view = self._view
+        spec, service = view.spec_of(task).task, view.services.get(task.service_id)
+        posted, wording = view.posted_services.get(task.service_id), ""
+        if posted is not None and service is not None:
+            is_current = task.revision == service.revision
+            wording = posted.wording if is_current else posted.previous_wording
+        template = reworded({"TaskTemplate": task_template(view, spec)}, wording)["TaskTemplate"]
+        fields = {"Labels": {}, "Spec": template, "ServiceID": task.service_id}
+        if service is not None and service.spec.mode.is_job:
+            fields["JobIteration"] = {"Index": task.revision}
+        shared = self._shared[task.service_id, task.revision] = _Shared(
+            encoded(fields)[1:-1],
+            service.spec.mode if service else None,
+            tuple((use.name, self._network(use)) for use in spec.networks),
+            frozenset(port.inside for port in spec.ports if not port.is_ingress),
+        )
+        return shared
+
+    def _network(self, use: NetworkUse) -> str:
+        if use.name not in self._networks:
+            network = network_of(self._view, use)
+            self._networks[use.name] = encoded(attached_network(self._view, network))
+        return self._networks[use.name]
+
+
+def _status(task: Task, shared: _Shared) -> str:
+    status, state = task.status, state_of(task)
+    text = f'"State":"{state}","Message":{quoted(status.message or state)}'
+    if status.state in _ERRORS or status.reason is Reason.NO_SUITABLE_NODE:
+        text += f',"Err":{quoted(status.message)}'
+    if status.runtime_id:
+        container = f'"ContainerID":{quoted(status.runtime_id)},"PID":0'
+        text += f',"ContainerStatus":{{{container},"ExitCode":{status.exit_code or 0}}}'
+    return f'{text},"PortStatus":{_ports(task, shared) if shared.host_ports else "{}"}'
+
+
+def _ports(task: Task, shared: _Shared) -> str:
+    """Return the ports on the task's own node. One on IPv4 and IPv6 is listed once."""
+    found = dict.fromkeys(m.groups() for m in map(_PUBLISHED.fullmatch, task.status.published) if m)
+    ports = [
+        {
+            "Protocol": protocol,
+            "TargetPort": int(target),
+            "PublishedPort": int(published),
+            "PublishMode": "host",
+        }
+        for published, target, protocol in found
+        if f"{target}/{protocol}" in shared.host_ports
+    ]
+    return encoded({"Ports": ports}) if ports else "{}"
+
+
+def _attachments(task: Task, shared: _Shared) -> str:
+    held = task.held_addresses
+    return ",".join(
+        [
+            f'{{"Network":{network},"Addresses":["{held[name]}/{PREFIX}"]}}'
+            if name in held
+            else f'{{"Network":{network}}}'
+            for name, network in shared.networks
+        ]
+    )
+
+
+def _devices(task: Task) -> str:
+    found: list[object] = []
+    for grant in task.devices:
+        found += ({"NamedResourceSpec": {"Kind": grant.kind, "Value": one}} for one in grant.ids)
+        if not grant.ids:
+            found.append({"DiscreteResourceSpec": {"Kind": grant.kind, "Value": grant.count}})
+    return encoded(found)
