@@ -10,6 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "meshswarm"
+FETCHED = PACKAGE / "api" / "dashboard" / "static" / "packages"
 OURS = ("meshswarm", "tests", "tools", "config", ".ci")
 SOURCES = sorted(
     path.relative_to(ROOT) for folder in OURS for path in (ROOT / folder).rglob("*.py")
@@ -26,7 +27,9 @@ def texts() -> list[Path]:
     return [
         path
         for path in sorted(top + below)
-        if "__pycache__" not in path.parts and path != Path(__file__)
+        if "__pycache__" not in path.parts
+        and path != Path(__file__)
+        and FETCHED not in path.parents
     ]
 
 

@@ -28,6 +28,7 @@ PACKAGES = {
     "musl-gcc": "musl-tools",
     "pebble": "pebble",
     "chromium": "chromium",
+    "npm": "npm",
     "docker-registry": "docker-registry",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
