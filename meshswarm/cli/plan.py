@@ -20,9 +20,11 @@ from meshswarm.cli.registry.options import ResolveImage
 from meshswarm.model.resolve import Resolve
 
 if TYPE_CHECKING:
+    from meshswarm.cli.dry_run import Planned
     from meshswarm.cli.stack_plan import StackPlan
     from meshswarm.client import Client
     from meshswarm.compose.load import Loaded
+    from meshswarm.sim.forecast import Forecast
 
 CHANGES = 10
 """The exit code with `--exit-code` if a deploy would change something."""
@@ -99,6 +101,13 @@ async def planned_stack(
 
     :raises MeshswarmError: if the cluster would refuse the deploy.
     """
+    return (await plan_and_forecast(client, loaded, replace=replace, resolve=resolve))[0]
+
+
+async def plan_and_forecast(
+    client: "Client", loaded: "Loaded", *, replace: bool, resolve: Resolve = Resolve.ALWAYS
+) -> "tuple[StackPlan, Forecast | None, Planned]":
+    """Return the plan, its forecast unless nothing changes, and the states before and after."""
     from meshswarm.cli.carry_out import warn_of_names
     from meshswarm.cli.dry_run import planned
     from meshswarm.cli.messages import now_ms
@@ -112,10 +121,11 @@ async def planned_stack(
     if not replace:
         removed_by(found.before, loaded.spec)
     warn_of_volumes(found.before, found.specs)
-    by_name, end = {}, found.before
+    by_name, foreseen, end = {}, None, found.before
     if found.changes:
         question = Question(commands=found.commands)
         foreseen, end = forecast_with_view(found.before, question, now_ms())
         by_name = {one.name: one for one in foreseen.services}
     warn_of_names(end, loaded.spec.name)
-    return plan_of(loaded.spec.name, found.before, found.after, found.effects, by_name)
+    made = plan_of(loaded.spec.name, found.before, found.after, found.effects, by_name)
+    return made, foreseen, found

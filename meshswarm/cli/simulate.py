@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from attrs import evolve
 
 from meshswarm.cli.complete import complete_node
 from meshswarm.cli.options import Format, Options, Output, options_of
@@ -97,7 +98,6 @@ def simulate(
     """
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deploy import load_stack
-    from meshswarm.sim.forecast import Question
 
     options = options_of(ctx, output)
     if more and not kill:
@@ -110,20 +110,35 @@ def simulate(
     span_ms, assumed = _ms(span, "--for", least=1), _assumed(start, healthy)
     scales = [split_count(text, "SERVICE=N", "--scale") for text in scale or ()]
     stack = load_stack(deploy, name) if deploy else None
-    view, answers = ask(options, _state_and_managers)
+    view, answers = ask(options, state_and_managers)
     killed = [*(kill or ()), *(more or ())]
-    question = Question(
-        commands=_commands(view, stack, scales, drain or ()),
-        killed=tuple(dict.fromkeys(view.find_node(one).id for one in killed)),
-        span_ms=span_ms,
+    question = question_of(
+        view, answers, kill=killed, drain=drain or (), stack=stack, scales=scales
+    )
+    _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed))
+
+
+def question_of(
+    view: "View",
+    answers: "Sequence[Answer]",
+    *,
+    kill: Sequence[str] = (),
+    drain: Sequence[str] = (),
+    stack: "Loaded | None" = None,
+    scales: Sequence[tuple[str, int]] = (),
+) -> "Question":
+    """Return the question for these events, with the default span and assumptions."""
+    from meshswarm.sim.forecast import Question
+
+    return Question(
+        commands=_commands(view, stack, scales, drain),
+        killed=tuple(dict.fromkeys(view.find_node(one).id for one in kill)),
         managers=_managers(view, answers),
         policy=_policy(answers),
-        assumed=assumed,
     )
-    _show(options, view, question)
 
 
-async def _state_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
+async def state_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
     """Return the whole state, and the status of each manager, read at the same time."""
     import asyncio
 
@@ -219,10 +234,11 @@ def _managers(view: "View", answers: "Sequence[Answer]") -> "Managers":
     from meshswarm.sim.forecast import Managers
 
     leader = leader_of(answers)
-    timeouts = [answer.status.election_timeout_ms for answer in answers if answer.status]
+    told = [answer.status for answer in answers if answer.status]
+    timeouts = [status.election_timeout_ms for status in told]
     return Managers(
         voters=frozenset(n.id for n in view.nodes.values() if n.role is NodeRole.MANAGER),
-        leader=leader.id if leader else None,
+        leader=leader.id if leader else next((status.leader_id for status in told), None),
         election_ms=2 * max(timeouts, default=1_000),
     )
 

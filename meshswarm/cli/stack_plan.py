@@ -47,14 +47,19 @@ class PlannedService:
     """stop-first or start-first; None if no task is replaced."""
     tasks: tuple[PlannedTask, ...] = ()
 
+    @property
+    def replacing(self) -> str:
+        """How its running tasks are replaced, in words."""
+        pace = f"{self.at_once} at a time" if self.at_once else "all at once"
+        return f"replaces {count(self.replaced, 'task')}, {pace}, {self.order}"
+
     def lines(self) -> Iterator[str]:
         """Yield a line for the service, and one for each of its changes and tasks."""
         yield f"{self.action} {self.name}"
         for change in self.changes:
             yield f"  {change}"
         if self.replaced:
-            pace = f"{self.at_once} at a time" if self.at_once else "all at once"
-            yield f"  replaces {count(self.replaced, 'task')}, {pace}, {self.order}"
+            yield f"  {self.replacing}"
         for task in self.tasks:
             where = f"on {task.node}" if task.node else f"waits: {task.message}"
             yield f"  {task.slot} {where}"

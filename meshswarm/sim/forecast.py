@@ -25,7 +25,7 @@ from meshswarm.sim.hosts import Host
 from meshswarm.sim.ideal import CommitTiming, IdealManagers
 from meshswarm.sim.ideal_agent import DirectAgent
 from meshswarm.sim.imported_cluster import Assumptions, Programs, imported_host
-from meshswarm.sim.outage_log import Meter, OutageLog, TimelineEvent
+from meshswarm.sim.outage_log import Meter, OutageLog, ServingChange, TimelineEvent
 from meshswarm.sim.trace import Trace, unlogged
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
@@ -119,6 +119,9 @@ class Forecast:
     """Events that were dropped because the timeline was full."""
     services: tuple[ServiceForecast, ...]
     span_ms: int
+    serving_changes: tuple[ServingChange, ...] = ()
+    has_quorum: bool = True
+    """Whether a majority of the managers is left."""
 
 
 def forecast(view: View, question: Question, now_ms: int) -> Forecast:
@@ -201,6 +204,8 @@ class _Model:
             left_out=self.outages.left_out,
             services=services,
             span_ms=span_ms,
+            serving_changes=tuple(self.outages.serving_changes),
+            has_quorum=self._has_quorum(self._question.killed),
         )
 
     def settle(self) -> None:

@@ -50,6 +50,18 @@ class TimelineEvent:
     message: str = ""
 
 
+@frozen(kw_only=True)
+class ServingChange:
+    """A task begins or ceases to work."""
+
+    at_ms: int
+    service: str
+    slot: str
+    task: TaskId
+    node: str | None
+    is_serving: bool
+
+
 @define
 class Span:
     """The longest time for which a condition was true, and since when it is true now."""
@@ -94,8 +106,11 @@ class OutageLog:
         self.events: list[TimelineEvent] = []
         self.left_out = 0
         """The number of events beyond `MAX_EVENTS`."""
+        self.serving_changes: list[ServingChange] = []
         self.meters: dict[ServiceId, Meter] = {}
         self._clock, self._view = clock, view
+        self._seen: dict[TaskId, Task] = {}
+        """The tasks that hosts have held. A task may leave the view before it has stopped."""
         self._dead: set[NodeId] = set()
         self._began_ms: int | None = None
 
@@ -150,11 +165,30 @@ class OutageLog:
             return
         meter = self.meters.setdefault(service_id, Meter())
         is_running = held is not None and held.state is HeldState.RUNNING
+        had_served = task_id in meter.serving
         if is_running and host.id not in self._dead and held is not None and held.health in SERVING:
             meter.serving.add(task_id)
         else:
             meter.serving.discard(task_id)
+        if task is not None:
+            self._seen[task_id] = task
+        if had_served != (task_id in meter.serving):
+            self._note_serving(host, task_id, is_serving=not had_served)
         self._measure(service_id)
+
+    def _note_serving(self, host: Host, task_id: TaskId, *, is_serving: bool) -> None:
+        task, node = self._seen.get(task_id), self._view.nodes.get(host.id)
+        if self._began_ms is None or task is None:
+            return
+        change = ServingChange(
+            at_ms=self.now_ms(),
+            service=task.service_name,
+            slot=slot_name(task, node),
+            task=task_id,
+            node=node.name if node else None,
+            is_serving=is_serving,
+        )
+        self.serving_changes.append(change)
 
     def _measure(self, service_id: ServiceId) -> None:
         meter = self.meters.setdefault(service_id, Meter())
