@@ -2,8 +2,9 @@
 
 import asyncio
 import secrets
+import socket
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from meshswarm.errors import Conflict, Denied, Locked, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.mesh.authenticator import Authenticator
 from meshswarm.mesh.channel import Channel
+from meshswarm.mesh.child_link import linked
 from meshswarm.mesh.dialer import Dialer
 from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.identity_takeover import ask, has_answered
@@ -144,6 +146,10 @@ class Endpoint:
         when the caller's rights end.
         """
         return Link(Standing(me), {}, self._site.limits, partial(self._loop_back, Standing(caller)))
+
+    def link_over(self, own_end: socket.socket, peer: Peer) -> AbstractAsyncContextManager[Link]:
+        """Talk to a parent or child process over a socket pair. It has the rights of `peer`."""
+        return linked(self._site, own_end, peer)
 
     async def why_unreached(self, peer: Peer, timeout_s: float) -> str | None:
         """Return why there is no connection to the peer's address; None if there is one.

@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.volumes.data import MAX_STREAMS
+from meshswarm.api.dashboard import children, deploy, terminal
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
@@ -154,6 +155,28 @@ LIMITS = {
         Limit(
             "Entries of a project folder that is sent", _number(project_files.MAX_ENTRIES), FAULT
         ),
+    ),
+    "Acting in the dashboard": (
+        Limit(
+            "Buttons, forecasts, plans or deploys at the same time, on one manager",
+            f"{children.MAX_AT_ONCE} of each",
+            "The page says that the manager is busy",
+        ),
+        Limit(
+            "Time of a button, a forecast, a plan and a deploy",
+            ", ".join(
+                f"{work.seconds} s"
+                for work in (children.COMMAND, children.WHAT_IF, children.PLAN, children.DEPLOY)
+            ),
+            "It is ended; the cluster completes a change that it has accepted",
+        ),
+        Limit("Memory for one of these", _size(children.MAX_MEMORY_BYTES), "It fails"),
+        Limit(
+            "A pasted Compose file with its variables, URL-encoded",
+            _size(deploy.MAX_FORM_BYTES),
+            "The file is refused",
+        ),
+        Limit("Terminals on one manager", _number(terminal.MAX_TERMINALS), "No further one opens"),
     ),
     "A node": (
         Limit("Length of a log line", _size(interface.MAX_LINE), "The line is cut into several"),

@@ -4,33 +4,42 @@ import shlex
 from collections.abc import Mapping
 
 from attrs import Factory, field, frozen
+from attrs.validators import in_
 
-from meshswarm.model.access import Access, AccessRole
+from meshswarm.api.dashboard.verbs import VERBS
+from meshswarm.model.access import Access
 
 
 @frozen(kw_only=True)
 class Button:
     """A button, as the macro `button` of `parts.html` draws it."""
 
-    verb: str
+    verb: str = field(validator=in_(VERBS))
     label: str
-    command: str
-    """The command that does the same. With `number`, it ends in that number."""
     fields: Mapping[str, str] = field(default=Factory(dict), hash=False)
-    role: AccessRole = AccessRole.DEPLOY
     stack: str | None = None
     """The stack that the button changes; None for an object outside all stacks."""
     is_advised: bool = False
     """Whether this is the one step that helps."""
     question: str = ""
-    """What the page asks before it posts; empty to post at once."""
+    """What the page asks before it posts, in place of the verb's own question."""
     number: str = ""
     """The field whose number the user may change beside the question."""
+
+    @property
+    def command(self) -> str:
+        """The command that the button runs. With `number`, it ends in that number."""
+        return command(*VERBS[self.verb].words(self.fields))
+
+    @property
+    def asks(self) -> str:
+        """What the page asks before it posts; empty to post at once."""
+        return self.question or VERBS[self.verb].question.format_map(self.fields)
 
     def is_for(self, access: Access) -> bool:
         """Return whether a client with this access may use the button."""
         is_own = not access.stacks or self.stack in access.stacks
-        return access.role.includes(self.role) and is_own
+        return access.role.includes(VERBS[self.verb].role) and is_own
 
 
 def command(*words: str) -> str:
@@ -45,7 +54,6 @@ def service_button(
     return Button(
         verb=f"service-{action}",
         label=label,
-        command=command("service", action, name),
         fields={"service": name},
         stack=stack,
         question=question,
@@ -57,7 +65,6 @@ def rollback_button(label: str, name: str, stack: str | None, revision: int) -> 
     return Button(
         verb="service-rollback",
         label=label,
-        command=command("service", "rollback", name, "--to", str(revision)),
         fields={"service": name, "to": str(revision)},
         stack=stack,
     )
@@ -70,7 +77,6 @@ def scale_button(
     return Button(
         verb="service-scale",
         label=label,
-        command=command("service", "scale", f"{name}={replicas}"),
         fields={"service": name, "replicas": str(replicas)},
         stack=stack,
         question=question,
@@ -83,8 +89,6 @@ def node_button(action: str, label: str, name: str, question: str = "") -> Butto
     return Button(
         verb=f"node-{action}",
         label=label,
-        command=command("node", action, name),
         fields={"node": name},
-        role=AccessRole.ADMIN,
         question=question,
     )

@@ -9,6 +9,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
 from meshswarm.api.access import caller_of
+from meshswarm.api.dashboard import acting
 from meshswarm.api.dashboard.rendering import HEADERS, compile_templates, page, with_error_page
 
 
@@ -29,5 +30,6 @@ compile_templates()  # this module loads in a thread
 
 ROUTES = (
     Route("/ui/", with_error_page(_front)),  # sessions count only under /ui, and / leads here
+    *acting.ROUTES,
     Mount("/ui/static", _Files(directory=Path(__file__).parent / "static")),
 )

@@ -1,0 +1,42 @@
+"""Carry out buttons, and list the pages that act."""
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from meshswarm.api.access import caller_of
+from meshswarm.api.dashboard import deploy, terminal, what_if
+from meshswarm.api.dashboard.children import COMMAND, run_child
+from meshswarm.api.dashboard.posts import fields_of
+from meshswarm.api.dashboard.rendering import HEADERS
+from meshswarm.api.dashboard.verbs import VERBS
+from meshswarm.api.exchange import backend_of
+from meshswarm.errors import NotFound
+
+MAX_WARNINGS = 3
+
+
+async def _do(request: Request) -> Response:
+    """Run the command of a button. The answer is its message with its warnings, or its refusal."""
+    caller_of(request)
+    if (verb := VERBS.get(request.path_params["verb"])) is None:
+        raise NotFound("there is no such button", hint="load the page again")
+    caller, fields = caller_of(request, verb.need), await fields_of(request)
+    arguments = verb.arguments(fields) + (["--detach"] if verb.waits else [])
+    warnings: list[str] = []
+
+    async def take(kind: str, line: str) -> None:
+        if line.startswith("warning: ") and len(warnings) < MAX_WARNINGS:
+            warnings.append(f"W{line[1:]}.")
+
+    await run_child(backend_of(request), caller, COMMAND, {"arguments": arguments}, take)
+    message = " ".join((verb.done.format_map(fields), *warnings))
+    return JSONResponse({"message": message}, headers=HEADERS)
+
+
+ROUTES = (
+    Route("/ui/do/{verb}", _do, methods=["POST"]),
+    *what_if.ROUTES,
+    *deploy.ROUTES,
+    *terminal.ROUTES,
+)

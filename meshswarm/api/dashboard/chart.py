@@ -1,0 +1,126 @@
+"""Say and draw a forecast, as `cli/for_dashboard/forecasts.py` reports it. Pure."""
+
+from collections.abc import Mapping, Sequence
+from itertools import count, pairwise
+from typing import Any
+
+from attrs import frozen
+
+Outcome = Mapping[str, Any]
+
+MAX_NAMED = 2
+"""A sentence counts the services if there are more."""
+
+MAX_NOTES = 3
+MAX_TICKS = 5
+
+
+@frozen(kw_only=True)
+class Row:
+    """One slot. A bar is its kind, with its left edge and its width in percent."""
+
+    slot: str
+    tone: str
+    moves: str
+    bars: tuple[tuple[str, float, float], ...]
+    outage: str
+
+
+@frozen(kw_only=True)
+class Chart:
+    """The rows on a common axis of time. A tick is its place in percent, and its label."""
+
+    rows: tuple[Row, ...]
+    ticks: tuple[tuple[float, str], ...]
+    notes: tuple[tuple[str, str], ...]
+    """Slots that stay down, each with its reason."""
+    more_rows: int
+    untouched: int
+
+
+def lasting(ms: int) -> str:
+    """Return a duration for people: `7.2 s`, `10 min`."""
+    return f"{round(ms / 1_000, 1):g} s" if ms < 120_000 else f"{round(ms / 60_000, 1):g} min"
+
+
+def named(names: Sequence[str], one: str, many: str) -> str:
+    """Return the services with their verb: `a is`, `a and b are`, `3 services are`."""
+    subject = " and ".join(names) if len(names) <= MAX_NAMED else f"{len(names)} services"
+    return f"{subject} {one if len(names) == 1 else many}".rstrip()
+
+
+def joined(parts: Sequence[str], last: str = " and ") -> str:
+    """Return `a`, `a and b`, or `a, b and c`."""
+    return last.join(filter(None, (", ".join(parts[:-1]), *parts[-1:])))
+
+
+def harm(outcome: Outcome) -> str:
+    """Return which services suffer and how, as a sentence; empty if none does."""
+    out, away, short = outcome["out"], outcome["away"], outcome["short"]
+    parts = [named(out, "stays down", "stay down")] if out else []
+    if away:
+        parts.append(
+            f"{named(list(away), 'is away for', 'are away for up to')} "
+            f"{lasting(max(away.values()))}"
+        )
+    if short:
+        parts.append(named(short, "stays short", "stay short"))
+    return f"{joined(parts, ', and ')}." if parts else ""
+
+
+def verdict(outcome: Outcome) -> tuple[str, str]:
+    """Return the tone of the worst effect, and that effect in a few words."""
+    out, away, short = (len(outcome[key]) for key in ("out", "away", "short"))
+    if not outcome["has_quorum"]:
+        return "down", "no majority"
+    if out:
+        return "down", f"{out} {'stays' if out == 1 else 'stay'} down"
+    if short:
+        return "warn", f"{short} {'stays' if short == 1 else 'stay'} short"
+    if away:
+        return "warn", f"{away} away for {lasting(max(outcome['away'].values()))}"
+    return "ok", "no outage"
+
+
+def chart_of(outcome: Outcome) -> Chart:
+    """Return the chart. Its axis ends a little after the last change."""
+    rows = outcome["rows"]
+    down_ms = outcome.get("down_ms", 0)
+    end_ms = 1.2 * max(1_000, down_ms, *(row["spans"][-1][0] for row in rows))
+    steps = (base * 10**power for power in count(2) for base in (1, 2, 5))
+    step_ms = next(step for step in steps if end_ms / step <= MAX_TICKS)
+    labels = {at_ms: lasting(at_ms) for at_ms in range(0, int(0.92 * end_ms), step_ms)}
+    if down_ms and outcome["has_quorum"]:
+        labels = {at: text for at, text in labels.items() if abs(at - down_ms) > end_ms / 7}
+        labels[down_ms] = f"{lasting(down_ms)}: counts as down"
+    reasons = {row["service"]: (row["slot"], row["reason"]) for row in rows if row["reason"]}
+    return Chart(
+        rows=tuple(_row(row, outcome, end_ms) for row in rows),
+        ticks=tuple((round(100 * at / end_ms, 2), text) for at, text in sorted(labels.items())),
+        notes=tuple(reasons.values())[:MAX_NOTES],
+        more_rows=outcome["more_rows"],
+        untouched=outcome["untouched"],
+    )
+
+
+def _row(row: Mapping[str, Any], outcome: Outcome, end_ms: float) -> Row:
+    service, spans = row["service"], [*row["spans"], (end_ms, "")]
+    tone, outage = "ok", "none"
+    if service in outcome["out"]:
+        tone, outage = "down", "stays down"
+    elif row["reason"]:
+        tone, outage = "warn", "stays short"
+    elif service in outcome["away"]:
+        tone, outage = "down", lasting(outcome["away"][service])
+    moves = "nowhere" if row["reason"] else "ends"
+    return Row(
+        slot=row["slot"],
+        tone=tone,
+        moves=f"to {row['node']}" if row["node"] else moves,
+        bars=tuple(
+            (kind, round(100 * begin / end_ms, 2), round(100 * (end - begin) / end_ms, 2))
+            for (begin, kind), (end, _) in pairwise(spans)
+            if kind != "unwanted"
+        ),
+        outage=outage,
+    )

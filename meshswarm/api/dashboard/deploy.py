@@ -1,0 +1,156 @@
+"""The page "Deploy": `meshswarm plan` for a pasted Compose file, then `meshswarm deploy`."""
+
+import re
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from attrs import frozen
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from meshswarm.api.access import caller_of
+from meshswarm.api.dashboard import chart
+from meshswarm.api.dashboard.buttons import command
+from meshswarm.api.dashboard.children import DEPLOY, PLAN, run_child
+from meshswarm.api.dashboard.posts import Push, Pushing, fields_of
+from meshswarm.api.dashboard.rendering import page, render, with_error_page
+from meshswarm.api.dashboard.stream import pieces_event
+from meshswarm.api.exchange import backend_of
+from meshswarm.errors import Denied, MeshswarmError
+from meshswarm.mesh.peers import Peer
+from meshswarm.model.access import AccessRole, Need
+
+DEPLOYING = Need(AccessRole.DEPLOY, "deploying")
+
+MAX_FORM_BYTES = 256 << 10
+"""The size of the file with its variables, as a browser encodes them."""
+
+MAX_ROWS = 200
+MAX_NOTES = 20
+"""The number of shown warnings, and of the last lines of a deploy's progress."""
+
+_PLACED = re.compile(r"(?:warning: |note: )?(?:compose\.yml:(?:(\d+)([^:]*):)? )?(.*)", re.DOTALL)
+
+
+@frozen
+class Note:
+    """An error or a warning. `line` is its first line in the file, or empty."""
+
+    line: str
+    more_lines: str
+    text: str
+
+
+def _notes(lines: Sequence[str]) -> list[Note]:
+    matches = filter(None, map(_PLACED.fullmatch, lines))
+    return [Note(*found.groups("")) for found in matches]
+
+
+def _order(fields: Mapping[str, str]) -> dict[str, object]:
+    texts = {name: fields.get(name, "") for name in ("file", "variables")}
+    return {
+        **texts,
+        "name": fields.get("name", "").strip(),
+        "removes": fields.get("removes", "").split(),
+    }
+
+
+def _shown(caller: Peer, state: str, **values: object) -> bytes:
+    return pieces_event([render("deploy_answer.html", caller.access, state=state, **values)])
+
+
+async def _page(request: Request) -> Response:
+    return page(request, caller_of(request, DEPLOYING), "deploy.html")
+
+
+async def _plan(request: Request) -> Response:
+    caller = caller_of(request, DEPLOYING)
+    fields = await fields_of(request, MAX_FORM_BYTES)
+    said: list[str] = []
+
+    async def work(push: Push) -> None:
+        async def take(kind: str, value: Any) -> None:
+            if kind == "say":
+                said.append(value)
+            else:
+                _check_stack(caller, value["stack"])
+                await push(_shown(caller, "plan", notes=_notes(said[:MAX_NOTES]), **_drawn(value)))
+
+        if not fields.get("file", "").strip():
+            await push(_shown(caller, "empty"))
+            return
+        try:
+            await run_child(backend_of(request), caller, PLAN, _order(fields), take)
+        except MeshswarmError as error:
+            await push(_shown(caller, "refused", error=error, notes=_notes(error.details)))
+
+    return Pushing(work)
+
+
+def _check_stack(caller: Peer, stack: str) -> None:
+    """Refuse a plan that the cluster would not let the caller carry out."""
+    if (own := caller.access.stacks) and stack not in own:
+        raise Denied(f"{caller.name} may only change {chart.joined(own)}, not stack {stack}")
+
+
+def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
+    """Return the plan's sentence, button, rows and chart."""
+    services, forecast = plan["services"], plan["forecast"]
+    names = {
+        action: [one["name"] for one in services if one["action"] == action]
+        for action in ("create", "change", "remove")
+    }
+    parts = [f"{action}s {len(some)}" for action, some in names.items() if some]
+    if parts:
+        parts[0] += " service" if parts[0].endswith(" 1") else " services"
+    harm = chart.harm(forecast) if forecast else ""
+    served = {row["service"] for row in forecast["rows"] if row["served"]} if forecast else set()
+    steady = [name for name in names["change"] if name in served]
+    fine = f"{chart.named(steady, 'serves', 'serve')} throughout." if steady and not harm else ""
+    removed = names["remove"]
+    return {
+        "stack": plan["stack"],
+        "services": services[:MAX_ROWS],
+        "more_services": max(0, len(services) - MAX_ROWS),
+        "said": (f"This {chart.joined(parts)}. {harm}" if parts else "", fine),
+        "label": f"Deploy, and remove {chart.named(removed, '', '')}" if removed else "Deploy",
+        "removed": removed,
+        "command": command("deploy", "compose.yml", "--name", plan["stack"]),
+        "chart": chart.chart_of(forecast) if forecast and forecast["rows"] else None,
+    }
+
+
+async def _deploy(request: Request) -> Response:
+    """Deploy, and push the command's progress until the stack runs."""
+    caller = caller_of(request, DEPLOYING)
+    order = _order(await fields_of(request, MAX_FORM_BYTES))
+    lines: deque[str] = deque(maxlen=MAX_NOTES)
+    stack = ""
+
+    async def work(push: Push) -> None:
+        async def take(kind: str, value: str) -> None:
+            nonlocal stack
+            if kind == "stack":
+                stack = value
+            else:
+                lines.append(value)
+            await push(_shown(caller, "deploying", stack=stack, lines=lines))
+
+        try:
+            await run_child(backend_of(request), caller, DEPLOY, order, take)
+        except MeshswarmError as error:
+            notes = _notes(error.details)
+            await push(_shown(caller, "failed", stack=stack, lines=lines, error=error, notes=notes))
+        else:
+            await push(_shown(caller, "deployed", stack=stack, lines=lines))
+
+    return Pushing(work)
+
+
+ROUTES = (
+    Route("/ui/deploy", with_error_page(_page)),
+    Route("/ui/deploy", _deploy, methods=["POST"]),
+    Route("/ui/deploy/plan", _plan, methods=["POST"]),
+)

@@ -1,0 +1,87 @@
+"""List what buttons can do. A verb is one command of the command line, with the role it needs."""
+
+import re
+from collections.abc import Mapping
+from string import Formatter
+
+from attrs import frozen
+
+from meshswarm.errors import Invalid
+from meshswarm.model.access import AccessRole, Need
+
+_NAME = re.compile(r"[^\s=\x00-][^\s=\x00]{0,254}")
+"""No name begins with `-`, so no field can become an option."""
+
+_NUMBER = re.compile(r"[0-9]{1,9}")
+_NUMBERS = ("replicas", "to")
+
+
+@frozen
+class Verb:
+    """A command, with the names of the posted fields in braces."""
+
+    command: str
+    done: str
+    """What the page says when the cluster has accepted the command."""
+    role: AccessRole = AccessRole.DEPLOY
+    waits: bool = True
+    """Whether the command has `--detach`. A button never waits, since the page shows progress."""
+    question: str = ""
+    """What the page asks first, for a command that stops tasks or gives up data."""
+
+    @property
+    def need(self) -> Need:
+        """The role that the command needs. The cluster checks it again, and the stack too."""
+        return Need(self.role, f"`{self.command.partition(' {')[0]}`")
+
+    def arguments(self, fields: Mapping[str, str]) -> list[str]:
+        """Return the arguments of `meshswarm`. Raises `Invalid` if a field does not fit."""
+        for name in filter(None, (part[1] for part in Formatter().parse(self.command))):
+            is_number = name in _NUMBERS
+            if not (_NUMBER if is_number else _NAME).fullmatch(fields.get(name, "")):
+                raise Invalid(f"`{name}` must be a {'whole number' if is_number else 'name'}")
+        return self.words(fields)
+
+    def words(self, fields: Mapping[str, str]) -> list[str]:
+        """Return the arguments of `meshswarm`, without checking the fields."""
+        return [word.format_map(fields) for word in self.command.split()]
+
+
+_ADMIN = AccessRole.ADMIN
+
+VERBS: Mapping[str, Verb] = {
+    "service-scale": Verb("service scale {service}={replicas}", "{service} scales to {replicas}."),
+    "service-restart": Verb("service restart {service}", "{service} restarts."),
+    "service-rollback": Verb(
+        "service rollback {service} --to {to}", "{service} returns to revision {to}."
+    ),
+    "service-pause": Verb(
+        "service pause {service}", "The rollout of {service} is paused.", waits=False
+    ),
+    "service-resume": Verb("service resume {service}", "The rollout of {service} goes on."),
+    "service-rm": Verb(
+        "service rm {service}",
+        "{service} is removed.",
+        question="Remove {service}? Its tasks stop, and its volumes stay.",
+    ),
+    "job-run": Verb("job run {job}", "{job} runs."),
+    "job-pause": Verb("job pause {job}", "The schedule of {job} is paused.", waits=False),
+    "job-resume": Verb("job resume {job}", "The schedule of {job} goes on.", waits=False),
+    "job-cancel": Verb(
+        "job cancel {job}", "{job} is cancelled.", question="Stop all runs of {job}?"
+    ),
+    "node-drain": Verb(
+        "node drain {node}",
+        "Tasks move off {node}.",
+        _ADMIN,
+        question="Move all tasks off {node}?",
+    ),
+    "node-pause": Verb("node pause {node}", "{node} takes no new tasks.", _ADMIN, waits=False),
+    "node-activate": Verb("node activate {node}", "{node} takes tasks again.", _ADMIN, waits=False),
+    "volume-forget": Verb(
+        "volume forget {volume} --node {node}",
+        "Tasks may start without the data of {volume}.",
+        waits=False,
+        question="Start with an empty {volume}? Its data stays behind on {node}.",
+    ),
+}

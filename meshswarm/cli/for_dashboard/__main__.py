@@ -1,0 +1,107 @@
+"""Do one piece of work for the dashboard. `api/dashboard/children.py` is the other side.
+
+Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
+value: `say` for a message of the command, `error` for a refusal, or a result of the work.
+"""
+
+import io
+import json
+import os
+import resource
+import signal
+import socket
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import typer
+
+from meshswarm.cli.options import Options
+from meshswarm.client import LIMITS, Client
+from meshswarm.errors import Invalid, MeshswarmError, to_wire
+from meshswarm.ids import ClientId, NodeId, digest_id
+from meshswarm.mesh import keys
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Peer, PeerRole
+
+_OUT = sys.stdout
+
+
+def _tell(kind: str, value: object) -> None:
+    print(json.dumps([kind, value]), file=_OUT, flush=True)
+
+
+class _Messages(io.TextIOBase):
+    """Takes the place of standard error."""
+
+    _line = ""
+
+    def write(self, text: str) -> int:
+        *lines, self._line = (self._line + text).split("\n")
+        for line in lines:
+            _tell("say", line)
+        return len(text)
+
+
+@asynccontextmanager
+async def _connect(order: dict[str, Any], _: Path | None) -> AsyncIterator[Client]:
+    """Yield a client of the parent process. The socket serves for one connection."""
+    name, key = order["manager"]
+    manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key.encode())
+    own = Endpoint(keys.generate(), name="dashboard", incarnation=1, limits=LIMITS)
+    async with own.opened(), own.link_over(socket.socket(fileno=order["socket"]), manager) as link:
+        client = Client([link], ClientId(digest_id("client", os.urandom(16))), own.start)
+        client.member_id = NodeId(order["member"])
+        try:
+            yield client
+        finally:
+            await client.end_streams()
+
+
+def _limit(order: dict[str, Any]) -> None:
+    """Leave processor and memory to the manager, and end in time even if the manager is killed."""
+    os.nice(5)
+    signal.alarm(order["seconds"] + 5)
+    with suppress(ValueError):  # the limit is lower already
+        resource.setrlimit(resource.RLIMIT_DATA, (order["bytes"], order["bytes"]))
+    with suppress(OSError):  # there is no /proc
+        Path("/proc/self/oom_score_adj").write_text("1000")
+
+
+def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    options = Options(connect=partial(_connect, order))
+    if order["work"] == "command":
+        from meshswarm.cli.main import app
+
+        try:
+            code = app(order["arguments"], "meshswarm", standalone_mode=False, obj=options)
+        except typer.TyperException as error:
+            raise Invalid(error.format_message()) from error
+        if code:
+            raise MeshswarmError(f"the command ended with exit code {code}")
+        return
+    from meshswarm.cli.for_dashboard import forecasts, pasted_stack
+
+    works = {"what-if": forecasts.what_if, "plan": pasted_stack.plan, "deploy": pasted_stack.deploy}
+    yield from works[order["work"]](options, order)
+
+
+def main() -> None:
+    """Carry out the order. The exit code is 0 after a refusal too."""
+    order = json.load(sys.stdin)
+    _limit(order)
+    sys.stdout, sys.stderr = io.StringIO(), _Messages()
+    try:
+        for kind, value in _results(order):
+            _tell(kind, value)
+    except MeshswarmError as error:
+        _tell("error", to_wire(error))
+    finally:
+        sys.stderr = sys.__stderr__
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,64 @@
+"""`simulate --kill` and `simulate --drain`, with the values that the dashboard draws."""
+
+import time
+from collections.abc import Collection, Iterator
+from typing import Any
+
+from meshswarm.cli.connection import ask
+from meshswarm.cli.messages import now_ms
+from meshswarm.cli.options import Options
+from meshswarm.cli.rows import plain
+from meshswarm.cli.simulate import question_of, state_and_managers
+from meshswarm.sim.forecast import Forecast, forecast
+from meshswarm.sim.serving_chart import NOBODY, SlotRow, slot_rows
+
+MAX_ROWS = 40
+"""The number of slots in a chart, the worst first. The others are counted."""
+
+OTHERS_S = 20.0
+"""After this time no forecast for another node begins."""
+
+
+def what_if(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
+    view, answers = ask(options, state_and_managers)
+    began = time.monotonic()
+    for number, node in enumerate(order["nodes"]):
+        if number and time.monotonic() - began > OTHERS_S:
+            return
+        kill, drain = ([node], []) if order["event"] == "kill" else ([], [node])
+        question = question_of(view, answers, kill=kill, drain=drain)
+        found = forecast(view, question, now_ms())
+        # Tasks that fail and restart by themselves are not part of the answer.
+        rows = [row for row in slot_rows(found) if row.served]
+        told = {"node": node, **outcome(found, rows)}
+        if not number:
+            told |= {
+                "down_ms": question.policy.down_ms if kill else 0,
+                "start_ms": question.assumed.start_ms,
+                "span_ms": question.span_ms,
+            }
+        yield "other" if number else "forecast", told
+
+
+def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
+    """Return these rows of the forecast, and which of their services suffer."""
+    touched = {row.service for row in rows}
+    services = [one for one in found.services if one.name in touched]
+    unserved = {row.service for row in rows if any(kind == NOBODY for _, kind in row.spans)}
+    out = {one.name for one in services if one.is_out}
+    away = [one for one in services if one.name in unserved - out]
+    short = {row.service for row in rows if row.reason} - out
+
+    def badness(row: SlotRow) -> tuple[bool, bool, bool]:
+        return row.service not in out, row.service not in unserved, not row.reason
+
+    return {
+        "has_quorum": found.has_quorum,
+        "out": sorted(out),
+        "away": {one.name: one.longest_outage_ms for one in away},
+        "short": sorted(short),
+        "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
+        "more_rows": max(0, len(rows) - MAX_ROWS),
+        "untouched": len(found.services) - len(services),
+    }

@@ -1,0 +1,64 @@
+"""From a forecast to the sentence and the bars of the page "What if"."""
+
+import json
+
+from meshswarm.api.dashboard import chart
+from meshswarm.cli.for_dashboard.forecasts import outcome
+from meshswarm.model.node import Availability
+from meshswarm.sim.forecast import Managers, Question, forecast
+from meshswarm.sim.serving_chart import slot_rows
+from meshswarm.store.commands import RemoveService, ScaleService, UpdateNode
+from tests.support.builders import NOW_MS, node, service, task, view
+
+N1, N2 = node("n1"), node("n2")
+ONE, TWO = service("one"), service("two", replicas=2)
+TASKS = (task(ONE, 1, N1), task(TWO, 1, N1), task(TWO, 2, N2))
+
+
+def foreseen(*nodes, **asked):
+    found = forecast(view(nodes or (N1, N2), (ONE, TWO), TASKS), Question(**asked), NOW_MS)
+    return found, json.loads(json.dumps(outcome(found, slot_rows(found))))
+
+
+def drawn(told):
+    rows = chart.chart_of(told).rows
+    return {row.slot: (row.moves, *(kind for kind, _, _ in row.bars)) for row in rows}
+
+
+def test_a_bar_is_solid_for_as_long_as_the_service_is_out():
+    found, told = foreseen(killed=(N1.id,))
+    assert {
+        "one.1": ("to n2", "nobody", "serves"),
+        "two.1": ("to n2", "others", "serves"),
+    } == drawn(told)
+    outage_ms = found.services[0].longest_outage_ms
+    assert [[0, "nobody"], [outage_ms, "serves"]] == told["rows"][0]["spans"]
+    assert f"one is away for {chart.lasting(outage_ms)}." == chart.harm(told)
+
+
+def test_tasks_without_a_place_stay_down_with_their_reason():
+    _, told = foreseen(N1, node("n2", availability=Availability.PAUSE), killed=(N1.id,))
+    assert {"one.1": ("nowhere", "nobody"), "two.1": ("nowhere", "others")} == drawn(told)
+    assert "one stays down, and two stays short." == chart.harm(told)
+    assert ("down", "1 stays down") == chart.verdict(told)
+    assert "paused" in dict(chart.chart_of(told).notes)["one.1"]
+
+
+def test_a_lost_majority_is_the_verdict():
+    voters = Managers(voters=frozenset({N1.id, N2.id}))
+    assert ("down", "no majority") == chart.verdict(foreseen(killed=(N2.id,), managers=voters)[1])
+
+
+def test_a_drained_task_serves_until_it_is_stopped():
+    _, told = foreseen(commands=(UpdateNode(node_id=N2.id, availability=Availability.DRAIN),))
+    assert {"two.2": ("to n1", "serves", "others", "serves")} == drawn(told)
+    assert ("ok", "no outage") == chart.verdict(told)
+
+
+def test_new_and_removed_slots_are_no_outage():
+    commands = (RemoveService(service_id=ONE.id), ScaleService(service_id=TWO.id, replicas=3))
+    _, told = foreseen(commands=commands)
+    assert {"one.1": ("ends", "serves"), "two.3": ("to n2", "serves")} == {
+        slot: (moves.replace("n1", "n2"), *kinds) for slot, (moves, *kinds) in drawn(told).items()
+    }
+    assert "" == chart.harm(told)
