@@ -60,6 +60,9 @@ class Connection(H11Protocol):
         self._stop_head_timer()
         super().connection_lost(exc)
 
+    def _unsupported_upgrade_warning(self) -> None:
+        """Log nothing: `docker.raw_stream` takes over the connections that the engine upgrades."""
+
     def _stop_head_timer(self) -> None:
         if self._head_timer is not None:
             self._head_timer.cancel()

@@ -54,6 +54,7 @@ TABLE_NEEDS: Mapping[Table, Need] = {
     Table.SECRETS_KEYS: Need(DEPLOY, "listing secrets"),
     Table.KEPT_FILES: Need(DEPLOY, "listing earlier secrets"),
     Table.REGISTRY_LOGINS: Need(DEPLOY, "listing logins for registries"),
+    Table.DOCKER_SWARMS: Need(ADMIN, "listing join tokens"),
     Table.CREDENTIALS: Need(ADMIN, "listing credentials"),
     Table.JOIN_TOKENS: Need(ADMIN, "listing join tokens"),
 }

@@ -95,6 +95,8 @@ class DataProtection:
         self._own = own
         self._unlock_keys: dict[str, bytes] = {}
         """By id: the present one, and one with which a client is about to lock the cluster."""
+        self._offered = ""
+        """The id of the newest key from a client, until this manager is locked with it."""
         self._saved: tuple[Admin, ...] | None = None
         if unlock_key is not None:
             self._unlock_keys[key_id_of(unlock_key)] = unlock_key
@@ -133,6 +135,7 @@ class DataProtection:
             )
         known = {present: self._unlock_keys[present]} if present in self._unlock_keys else {}
         self._unlock_keys = {**known, key_id: unlock_key}
+        self._offered = key_id
         command = LockCluster(key_id=key_id, replaces=present if rotates else "")
         name = request.peer.name
         outcome = await self._proposals.submit(encode_command(command), None, name)
@@ -147,7 +150,7 @@ class DataProtection:
             raise NotFound("this manager does not have that unlock key")
         return Reply(None, (unlock_key,))
 
-    async def _found(self, key_id: str) -> bytes:
+    async def found(self, key_id: str) -> bytes:
         """Return the unlock key with this id. Raises `Unavailable` if no manager has it."""
         if key_id in self._unlock_keys:
             return self._unlock_keys[key_id]
@@ -214,11 +217,14 @@ class DataProtection:
             await asyncio.to_thread(keys.unlock, self._own)
             log.info("unlocked: this manager starts without a key again")
         else:
-            unlock_key = await self._found(wanted)
+            unlock_key = await self.found(wanted)
             await asyncio.to_thread(keys.lock, wrapping_key(unlock_key), _now_ms())
             self._unlock_keys[wanted] = unlock_key
             log.info("locked: after a restart, this manager waits for `meshswarm cluster unlock`")
-        self._unlock_keys = {k: key for k, key in self._unlock_keys.items() if k == wanted}
+        # A client may have brought the next key meanwhile, and no other manager has that yet.
+        self._offered = "" if self._offered == wanted else self._offered
+        needed = (wanted, self._offered)
+        self._unlock_keys = {k: key for k, key in self._unlock_keys.items() if k in needed}
 
     async def _save_admins(self) -> None:
         """Save the clients that may unlock this manager, if it is locked."""

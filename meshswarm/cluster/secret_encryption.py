@@ -28,6 +28,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.config import Config
+from meshswarm.model.docker_swarm import SEALED_TOKEN
 from meshswarm.model.entry import SEALED_ACCOUNT, SEALED_CERTIFICATE
 from meshswarm.model.file import FileKind, KeptFile, Secret, SecretsKey
 from meshswarm.model.registry import SEALED_PREFIX
@@ -143,7 +144,8 @@ class SecretEncryption:
         if isinstance(row, Config) or (isinstance(row, KeptFile) and row.kind is FileKind.CONFIG):
             return row.data
         # Clients can read sealed logins and private keys, and could store a copy as a secret.
-        if row.name == SEALED_ACCOUNT or row.name.startswith((SEALED_PREFIX, SEALED_CERTIFICATE)):
+        prefixes = (SEALED_PREFIX, SEALED_CERTIFICATE)
+        if row.name in (SEALED_ACCOUNT, SEALED_TOKEN) or row.name.startswith(prefixes):
             raise Invalid(f"the name of secret {row.name!r} is reserved")
         sealed = row.sealed if isinstance(row, Secret) else row.data
         return self.unsealed(row.name, sealed, row.key_id)

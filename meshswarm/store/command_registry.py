@@ -15,6 +15,7 @@ from meshswarm.store import (
     commands,
     credential_commands,
     docker_commands,
+    docker_swarm_commands,
     entry_commands,
     image_commands,
     job_commands,
@@ -31,6 +32,7 @@ from meshswarm.store.handlers import (
     configs,
     credentials,
     docker_objects,
+    docker_swarm,
     entry,
     files,
     images,
@@ -146,6 +148,11 @@ REGISTRY: Mapping[type, Row] = {
         members.put_join_token, "create join token {token_id} for a {role}"
     ),
     member_commands.RevokeJoinToken: Row(members.revoke_join_token, "revoke join token {token_id}"),
+    docker_swarm_commands.PutDockerSwarm: Row(docker_swarm.put_swarm, "set up Docker's swarm"),
+    docker_swarm_commands.LeaveDockerSwarm: Row(
+        docker_swarm.leave_swarm, "leave Docker's swarm: remove all services, secrets and configs"
+    ),
+    docker_swarm_commands.PostNode: Row(docker_swarm.post_node, "post node {node_id}"),
     credential_commands.PutCredential: Row(credentials.put_credential, "give {member_id} a {kind}"),
     credential_commands.StartSession: Row(credentials.start_session, "log in with link {link_id}"),
     credential_commands.EndCredentials: Row(

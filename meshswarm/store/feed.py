@@ -17,6 +17,7 @@ from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
+from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.image import Image
@@ -64,6 +65,7 @@ class Delta:
     http_entries: tuple[HttpEntry, ...] = ()
     certificates: tuple[Certificate, ...] = ()
     credentials: tuple[Credential, ...] = ()
+    docker_swarms: tuple[DockerSwarm, ...] = ()
     registry_logins: tuple[RegistryLogin, ...] = ()
     images: tuple[Image, ...] = ()
     posted_services: tuple[PostedService, ...] = ()

@@ -2,6 +2,7 @@
 
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
+from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
 from meshswarm.store.entry_commands import EntryCommand
 from meshswarm.store.image_commands import ImageCommand
 from meshswarm.store.lock_commands import LockCluster, UnlockCluster
@@ -40,6 +41,7 @@ TopicCommand = (
     | PutJoinToken
     | RevokeJoinToken
     | CredentialCommand
+    | DockerSwarmCommand
     | BeginAnew
     | LockCluster
     | UnlockCluster

@@ -19,6 +19,7 @@ from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
+from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.image import Image
@@ -62,6 +63,7 @@ class Table(Enum):
     HTTP_ENTRIES = "http_entries"
     CERTIFICATES = "certificates"
     CREDENTIALS = "credentials"
+    DOCKER_SWARMS = "docker_swarms"
     REGISTRY_LOGINS = "registry_logins"
     IMAGES = "images"
     VOLUME_TRANSFERS = "volume_transfers"
@@ -127,6 +129,8 @@ class View:
     """Empty, or one row with the key `ENTRY`."""
     certificates: Map[str, Certificate] = Map()
     credentials: Map[str, Credential] = Map()
+    docker_swarms: Map[str, DockerSwarm] = Map()
+    """Empty, or one row with the key `SWARM`."""
     registry_logins: Map[str, RegistryLogin] = Map()
     images: Map[str, Image] = Map()
     """By digest."""
@@ -272,6 +276,7 @@ PlainRow = (
     | HttpEntry
     | Certificate
     | Credential
+    | DockerSwarm
     | RegistryLogin
     | Image
     | VolumeTransfer
@@ -321,6 +326,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),
     Table.POSTED_SERVICES: PlainTable(PostedService, attrgetter("service_id")),
     Table.DECLARED_NETWORKS: PlainTable(DeclaredNetwork, attrgetter("use.name")),
+    Table.DOCKER_SWARMS: PlainTable(DockerSwarm, attrgetter("name")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 

@@ -26,6 +26,9 @@ from tests.support.patience import PATIENCE_S
 
 ADMIN = Access()
 
+ENGINE_SOCKET = "engine.sock"
+"""Where in its data directory the manager looks for its engine. A test may serve one there."""
+
 
 def settings_of(manager: Manager, data_dir: Path, **http: Any) -> settings.Settings:
     """The settings of a manager of `tests.support.managers`, with these keys in `[http]`."""
@@ -39,7 +42,7 @@ def settings_of(manager: Manager, data_dir: Path, **http: Any) -> settings.Setti
         raft=settings.RaftSection(),
         liveness=settings.LivenessSection(),
         scheduling=settings.SchedulingSection(),
-        agent=settings.AgentSection(),
+        agent=settings.AgentSection(docker_host=f"unix://{data_dir}/{ENGINE_SOCKET}"),
         http=settings.HttpSection(**http),
         store=settings.StoreSection(),
         log=settings.LogSection(),

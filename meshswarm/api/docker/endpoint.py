@@ -10,8 +10,9 @@ from starlette.routing import Route
 from meshswarm.api.access import LOOKING, caller_of
 from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.client import Client
-from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.model.access import AccessRole, Need
+from meshswarm.store.docker_swarm_rows import is_swarm_active
 from meshswarm.store.view import View
 
 API_VERSION = "1.47"
@@ -22,6 +23,8 @@ HEADERS = {"Api-Version": API_VERSION, "Docker-Experimental": "false", "Ostype":
 
 CHANGING = Need(AccessRole.DEPLOY, "changing anything")
 
+_OF_A_SWARM = ("/services", "/tasks", "/secrets", "/configs", "/nodes")
+
 Handler = Callable[[Request], Awaitable[Response]]
 
 
@@ -31,6 +34,8 @@ def endpoint(methods: str, path: str, handler: Handler) -> Route:
     async def checked(request: Request) -> Response:
         try:
             _check_version(request)
+            if path.startswith(_OF_A_SWARM):
+                check_active(backend_of(request).view)
             response = await handler(request)
         except MeshswarmError as error:
             response = refusal(error)
@@ -46,7 +51,7 @@ def endpoint(methods: str, path: str, handler: Handler) -> Route:
 
 def version_of(request: HTTPConnection) -> tuple[int, ...]:
     """Return the version of the API that the client speaks, such as `(1, 47)`."""
-    return _numbers(_version_text(request))
+    return version_numbers(_version_text(request))
 
 
 async def state_for(request: HTTPConnection, need: Need = LOOKING) -> View:
@@ -60,23 +65,33 @@ def client_for(request: HTTPConnection, need: Need = CHANGING) -> Client:
     return backend_of(request).client_of(caller_of(request, need))
 
 
+def check_active(view: View) -> None:
+    """Raise `Unavailable` after `docker swarm leave`, in the words that clients know."""
+    if not is_swarm_active(view):
+        raise Unavailable(
+            'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to '
+            "connect this node to swarm and try again."
+        )
+
+
 def _version_text(request: HTTPConnection) -> str:
     named = re.match(r"/v([0-9.]+)/", request.scope["path"])
     return named[1] if named else API_VERSION
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def version_numbers(version: str) -> tuple[int, ...]:
+    """Return a version such as "1.47" as numbers that can be compared."""
     return tuple(int(part[:9] or 0) for part in version.split("."))
 
 
 def _check_version(request: Request) -> None:
     """Refuse in Docker's words, which some clients read to find a version that works."""
     asked = _version_text(request)[:20]
-    if _numbers(asked)[:2] > _numbers(API_VERSION):
+    if version_numbers(asked)[:2] > version_numbers(API_VERSION):
         raise Invalid(
             f"client version {asked} is too new. Maximum supported API version is {API_VERSION}"
         )
-    if _numbers(asked) < _numbers(MIN_API_VERSION):
+    if version_numbers(asked) < version_numbers(MIN_API_VERSION):
         raise Invalid(
             f"client version {asked} is too old. Minimum supported API version is "
             f"{MIN_API_VERSION}, please upgrade your client to a newer version"

@@ -124,6 +124,14 @@ def _remove(transaction: Transaction, kind: FileKind, name: str) -> Effects:
     return ((name, "removed"),)
 
 
+def drop_all(transaction: Transaction) -> None:
+    """Delete all configs and secrets. The last tasks of removed services keep their contents."""
+    view = transaction.view
+    for kind, names in ((FileKind.CONFIG, view.configs), (FileKind.SECRET, view.secrets)):
+        for name in sorted(names):
+            _drop(transaction, kind, name)
+
+
 def _in_use(kind: FileKind, name: str, used_by: Collection[str]) -> Conflict:
     users = ", ".join(sorted(used_by)[:5])
     more = f" and {len(used_by) - 5} more" if len(used_by) > 5 else ""

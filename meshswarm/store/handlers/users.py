@@ -18,13 +18,14 @@ from meshswarm.store.commands import (
     UseNewest,
 )
 from meshswarm.store.dependency_cycles import refuse_circle
+from meshswarm.store.docker_swarm_rows import swarm_of
 from meshswarm.store.handlers import files, jobs, runs
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out
 from meshswarm.store.job_commands import RemoveJob
 from meshswarm.store.revisions import note_dependencies, put_revision
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 Effects = tuple[tuple[str, str], ...]
 
@@ -275,6 +276,8 @@ def _create(transaction: Transaction, spec: ServiceSpec) -> None:
     if spec.mode.is_job:
         runs.begin(transaction, service_id)
     put_revision(transaction, service_id, 1)
+    if (swarm := swarm_of(view)).has_left:
+        transaction.put_row(Table.DOCKER_SWARMS, swarm.name, evolve(swarm, has_left=False))
 
 
 def _touch_stack(

@@ -4,6 +4,7 @@ from typing import get_args
 
 from meshswarm.model.credential import Credential, CredentialKind
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
+from meshswarm.model.docker_swarm import DockerSwarm, ShownToken
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
@@ -15,6 +16,7 @@ from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
+from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
@@ -41,6 +43,10 @@ NEWS |= News(
 NEWS |= News(
     classes=frozenset({Credential, CredentialKind, *get_args(CredentialCommand)}),
     tables=frozenset({Table.CREDENTIALS}),
+)
+NEWS |= News(
+    classes=frozenset({DockerSwarm, ShownToken, *get_args(DockerSwarmCommand)}),
+    tables=frozenset({Table.DOCKER_SWARMS}),
 )
 
 NEWS |= News(

@@ -11,8 +11,7 @@ from docker.transport import UnixHTTPAdapter
 from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file, load_general_config
 
-USUAL_SOCKET = "unix:///var/run/docker.sock"
-
+from meshswarm.agent.runtimes.docker.address import USUAL_SOCKET as USUAL_SOCKET
 
 START_INTERVAL_SINCE = "1.44"
 """The first version of the engine's API whose health checks have a start interval (engine 25)."""

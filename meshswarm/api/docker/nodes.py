@@ -1,0 +1,145 @@
+"""Answer `docker node`: list, inspect, update and remove nodes."""
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshswarm.api.docker.bodies import LABELS, json_of
+from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
+from meshswarm.api.docker.filters import Filters, filters_of
+from meshswarm.api.docker.lookup import find
+from meshswarm.api.docker.node_json import node_json
+from meshswarm.api.docker.query import flag, object_version, out_of_sequence
+from meshswarm.api.docker.replies import list_reply, reply
+from meshswarm.api.exchange import backend_of
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.store.docker_swarm_commands import PostNode
+from meshswarm.store.docker_swarm_rows import swarm_of, wanted_role
+from meshswarm.store.member_commands import RemoveMember
+from meshswarm.store.node_commands import ForgetNode
+from meshswarm.store.view import View
+
+CHANGING_NODES = Need(AccessRole.ADMIN, "changing nodes")
+
+ROLES = tuple(role.value for role in NodeRole)
+
+SPEC = {
+    "Name": str,
+    "Labels": LABELS,
+    "Role": ROLES,
+    "Availability": tuple(one.value for one in Availability),
+}
+
+
+async def list_nodes(request: Request) -> Response:
+    """Answer with the nodes that pass the filters."""
+    view = await state_for(request)
+    filters = filters_of(request, ("id", "name", "label", "node.label", "role", "membership"))
+    filters.check_values("role", ROLES)
+    filters.check_values("membership", ("accepted", "pending"))
+    leader = backend_of(request).manager.driver.core.leader
+    nodes = view.sorted_nodes()
+    rows = (node_json(view, one, leader) if _passes(view, one, filters) else None for one in nodes)
+    return list_reply(request, rows)
+
+
+def _passes(view: View, node: Node, filters: Filters) -> bool:
+    return (
+        filters.begins("id", node.id)
+        and filters.begins("name", node.name)
+        and filters.labelled(node.description.engine_labels)
+        and filters.labelled(node.labels, "node.label")
+        and filters.equals("role", wanted_role(view, node).value)
+        and filters.equals("membership", "accepted")
+    )
+
+
+async def inspect_node(request: Request) -> Response:
+    """Answer with one node."""
+    view = await state_for(request)
+    leader = backend_of(request).manager.driver.core.leader
+    return reply(node_json(view, _named(request, view), leader))
+
+
+async def update_node(request: Request) -> Response:
+    """Replace a node's spec. A new role takes effect when the node has restarted itself."""
+    client = client_for(request, CHANGING_NODES)
+    spec, _ = await json_of(request, SPEC)
+    version, view = object_version(request, "node"), await state_for(request)
+    node = _named(request, view)
+    for key in ("Role", "Availability"):
+        if key not in spec:
+            raise Invalid(f'invalid {key}: ""', hint="post the node's whole spec")
+    if version != node.version:
+        raise out_of_sequence()
+    role = NodeRole(spec["Role"])
+    if role is NodeRole.MANAGER and wanted_role(view, node) is not role:
+        await _check_reach(client, view, node)
+    posted = PostNode(
+        node_id=node.id,
+        version=version,
+        name=spec.get("Name", ""),
+        labels=spec.get("Labels", {}),
+        role=role,
+        availability=Availability(spec["Availability"]),
+    )
+    try:
+        await client.propose(posted)
+    except Conflict as error:
+        if _named(request, backend_of(request).view).version != version:
+            raise out_of_sequence() from error
+        raise _failed_precondition(error) from error
+    return Response()
+
+
+async def _check_reach(client: Client, view: View, node: Node) -> None:
+    """Refuse a new manager that is up, but that this manager does not reach."""
+    member = view.members.get(node.id)
+    if member is not None and member.address and node.state is NodeState.READY:
+        reason = (await client.call(Lane.CONTROL, "reaches", node.id)).body
+        if reason is not None:
+            raise Invalid(
+                f"{node.name} cannot become a manager: it is not reached at {member.address}",
+                details=[str(reason)],
+                hint=f"open that port on {node.name}, or see `meshswarm help hosts`",
+            )
+
+
+async def remove_node(request: Request) -> Response:
+    """Remove a worker that is down, or any worker with `force`. Its key can never return."""
+    client = client_for(request, CHANGING_NODES)
+    view = await state_for(request)
+    node = _named(request, view)
+    if wanted_role(view, node) is NodeRole.MANAGER:
+        raise Invalid(
+            f"node {node.name} is a cluster manager and is a member of the raft cluster. It must "
+            "be demoted to worker before removal",
+            hint=f"meshswarm node rm {node.name}, for a manager that is lost",
+        )
+    removal = RemoveMember(member_id=node.id, force=flag(request, "force"))
+    try:
+        await client.propose(removal if node.id in view.members else ForgetNode(node_id=node.id))
+    except Conflict as error:
+        raise _failed_precondition(error) from error
+    return Response()
+
+
+def _failed_precondition(error: Conflict) -> Invalid:
+    """Return the refusal with the status that Docker has for it."""
+    return Invalid(error.message, hint=error.hint)
+
+
+def _named(request: Request, view: View) -> Node:
+    given = {name: key for key, name in swarm_of(view).node_names.items() if key in view.nodes}
+    return find("node", request.path_params["node"], view.nodes, {**given, **view.node_ids})
+
+
+ROUTES = (
+    endpoint("GET", "/nodes", list_nodes),
+    endpoint("GET", "/nodes/{node}", inspect_node),
+    endpoint("POST", "/nodes/{node}/update", update_node),
+    endpoint("DELETE", "/nodes/{node}", remove_node),
+)

@@ -1,0 +1,137 @@
+"""Pass every call that is not for the swarm on to the local engine, as a stream in both ways."""
+
+import asyncio
+import re
+from collections.abc import Coroutine, Iterable
+from contextlib import suppress
+from typing import Any
+
+import h11
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from meshswarm.api.access import caller_of
+from meshswarm.api.docker.engine import USING_THE_ENGINE, Engine, Exchange, NoEngine, engine_of
+from meshswarm.api.docker.raw_stream import join
+from meshswarm.api.exchange import refusal
+
+SWARM_ROOTS = "swarm|nodes|services|tasks|secrets|configs"
+"""The engine never gets these paths: it may be part of a swarm of its own."""
+
+ENGINE_ROOTS = (
+    "containers|images|exec|build|commit|volumes|networks|plugins|system|auth|session|grpc|debug"
+)
+"""Without a version, the engine gets only these paths. The others may be the manager's."""
+
+_OF_THE_CONNECTION = frozenset({b"connection", b"keep-alive", b"transfer-encoding"})
+_FOR_THE_MANAGER = frozenset({b"host", b"authorization", b"cookie", b"expect"})
+
+
+async def passed_on(request: Request, body: bytes | None = None) -> Response:
+    """Return the engine's answer to the request. Pass `body` if it has been read already."""
+    caller_of(request, USING_THE_ENGINE)
+    engine = engine_of(request)
+    return _Relay(engine, await target_of(request, engine), body)
+
+
+async def target_of(request: Request, engine: Engine) -> bytes:
+    """Return the request's path and query, in the nearest version that the engine speaks."""
+    path: bytes = request.scope["raw_path"]
+    if named := re.match(rb"/v([0-9.]{1,20})(?=/)", path):
+        path = f"/v{await engine.nearest(named[1].decode())}".encode() + path[named.end() :]
+    query: bytes = request.scope["query_string"]
+    return path + b"?" + query if query else path
+
+
+class _Relay(Response):
+    """Sends the request to the engine while it sends the answer to the client."""
+
+    def __init__(self, engine: Engine, target: bytes, body: bytes | None) -> None:
+        super().__init__()
+        self._engine = engine
+        self._target = target
+        self._read_body = body
+        self._has_begun = False
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        headers = [row for row in scope["headers"] if row[0] not in _FOR_THE_MANAGER]
+        try:
+            async with self._engine.exchange(scope["method"], self._target, headers) as exchange:
+                await until_first_ends(
+                    self._ask(exchange, receive), self._answer(exchange, scope, send)
+                )
+        except NoEngine as error:
+            if not self._has_begun:
+                await refusal(error)(scope, receive, send)
+                return
+            scope["state"]["transport"].abort()  # the client must see that the answer is cut off
+            await until_gone(receive)
+
+    async def _ask(self, exchange: Exchange, receive: Receive) -> None:
+        """Send the request's body, and return when the client has gone."""
+        # An engine that stops reading has an answer, or `_answer` reports that it has none.
+        with suppress(ConnectionError):
+            await exchange.send(h11.Data(data=self._read_body or b""))
+            has_more = self._read_body is None
+            while has_more:
+                message = await receive()
+                if message["type"] != "http.request":
+                    return
+                await exchange.send(h11.Data(data=message["body"]))
+                has_more = message["more_body"]
+            await exchange.send(h11.EndOfMessage())
+        await until_gone(receive)
+
+    async def _answer(self, exchange: Exchange, scope: Scope, send: Send) -> None:
+        head = await exchange.head()
+        self._has_begun = True
+        if _is_raw(head, scope["method"]):
+            await join(scope["state"]["transport"], exchange, head)
+            return
+        headers = _end_to_end(head.headers.raw_items())
+        await send({"type": "http.response.start", "status": head.status_code, "headers": headers})
+        async for piece in exchange.body():
+            await send({"type": "http.response.body", "body": piece, "more_body": True})
+        await send({"type": "http.response.body"})
+
+
+async def until_first_ends(*works: Coroutine[Any, Any, None]) -> None:
+    """Run these side by side, and cancel the others when one ends. Raises the error of that one."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(work, name="half of a stream") for work in works]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+async def until_gone(receive: Receive) -> None:
+    """Return when the client has closed its connection, or has got its whole answer."""
+    while (await receive())["type"] == "http.request":
+        pass
+
+
+def _is_raw(head: h11.Response | h11.InformationalResponse, method: str) -> bool:
+    """Return whether HTTP ends here. The engine also attaches clients that ask for no upgrade."""
+    has_end = any(name in (b"content-length", b"transfer-encoding") for name, _ in head.headers)
+    return head.status_code == 101 or (head.status_code == 200 and method == "POST" and not has_end)
+
+
+def _end_to_end(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    return [(name, value) for name, value in headers if name.lower() not in _OF_THE_CONNECTION]
+
+
+def _catch_all() -> Route:
+    methods = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS"]
+    route = Route("/engine", passed_on, methods=methods, name="docker engine")
+    route.path_regex = re.compile(
+        rf"^(?:/v[0-9.]+/(?!(?:{SWARM_ROOTS})(?:/|$))|/(?:{ENGINE_ROOTS})(?:/|$))"
+    )
+    return route
+
+
+ROUTES = (_catch_all(),)

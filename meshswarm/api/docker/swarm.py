@@ -1,0 +1,220 @@
+"""Answer `docker swarm`, by the rules in `docs/from-swarm.md`. The manager always keeps running."""
+
+import json
+import os
+from collections.abc import Collection
+
+from attrs import evolve
+from starlette.requests import Request
+from starlette.responses import Response
+
+from meshswarm.api.access import caller_of
+from meshswarm.api.backend import Backend
+from meshswarm.api.docker.bodies import Json, json_of
+from meshswarm.api.docker.endpoint import check_active, client_for, endpoint, state_for
+from meshswarm.api.docker.query import flag, object_version, out_of_sequence
+from meshswarm.api.docker.replies import encoded, reply
+from meshswarm.api.docker.swarm_json import (
+    INIT,
+    SPEC,
+    cluster_json,
+    kept_network,
+    kept_spec,
+    no_authority,
+    swarm_version,
+)
+from meshswarm.api.exchange import backend_of
+from meshswarm.cluster.data_protection import LOCK, UNLOCK_KEY_BYTES, key_id_of
+from meshswarm.errors import Conflict, Invalid, Unavailable
+from meshswarm.join_token import JoinToken
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.docker_swarm import SEALED_TOKEN, DockerSwarm, ShownToken
+from meshswarm.model.node import Availability, NodeRole
+from meshswarm.pasted_line import UNLOCK_KEY, encode
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.docker_swarm_commands import LeaveDockerSwarm, PutDockerSwarm
+from meshswarm.store.docker_swarm_rows import count_nodes, is_swarm_active, swarm_of
+from meshswarm.store.handlers import members
+from meshswarm.store.lock_commands import UnlockCluster
+from meshswarm.store.view import View
+
+CHANGING_THE_SWARM = Need(AccessRole.ADMIN, "changing the swarm")
+
+NO_TOKEN = "NO-TOKEN-YET-run-docker-swarm-join-token-with--rotate"
+"""Stands for a token that does not exist: a mere look must not let hosts join."""
+
+NO_ADDRESS = "NO-TOKEN-since-no-manager-has-an-address"
+
+
+async def inspect_swarm(request: Request) -> Response:
+    """Answer with the swarm. Only admins see its join tokens."""
+    view, backend = await state_for(request), backend_of(request)
+    check_active(view)
+    tokens = {"Worker": "", "Manager": ""}
+    if caller_of(request).access.role is AccessRole.ADMIN:
+        tokens = {role.value.title(): _token_line(backend, view, role) for role in NodeRole}
+    return reply(cluster_json(view, backend.settings.cluster.id) | {"JoinTokens": tokens})
+
+
+def _token_line(backend: Backend, view: View, role: NodeRole) -> str:
+    for token in swarm_of(view).tokens:
+        if token.role is role and token.id in view.join_tokens:
+            secret = backend.manager.vault.unsealed(SEALED_TOKEN, token.sealed, token.key_id)
+            managers = [
+                Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
+                for m in sorted(members.managers(view), key=lambda one: (one.since_ms, one.name))
+                if m.address
+            ]
+            line = evolve(JoinToken.new(managers), secret=secret).line()
+            return line if managers else NO_ADDRESS
+    return NO_TOKEN
+
+
+async def init_swarm(request: Request) -> Response:
+    """Make the swarm active again after `leave`, with new settings and join tokens."""
+    client, backend = client_for(request, CHANGING_THE_SWARM), backend_of(request)
+    body, _ = await json_of(request, INIT)
+    view, me = await state_for(request), backend.settings.me.id
+    if body.get("ForceNewCluster"):
+        raise Invalid(
+            "a running manager cannot force a new cluster",
+            hint="after the loss of most managers: `meshswarm cluster recover`",
+        )
+    if is_swarm_active(view):
+        raise _already_part()
+    spec = body.get("Spec", {})
+    row = evolve(
+        swarm_of(view),
+        has_left=False,
+        posted=encoded({"Spec": kept_spec(spec), **kept_network(body)}),
+    )
+    locks = body.get("AutoLockManagers") or _wants_lock(spec)
+    new_key = os.urandom(UNLOCK_KEY_BYTES) if locks and not view.cluster_locks else None
+    await _put(request, view, row, tuple(NodeRole), new_key)
+    if "Availability" in body:
+        await client.propose(
+            UpdateNode(node_id=me, availability=Availability(body["Availability"]))
+        )
+    return reply(me)
+
+
+async def update_swarm(request: Request) -> Response:
+    """Replace the swarm's settings, its tokens or its unlock key."""
+    client = client_for(request, CHANGING_THE_SWARM)
+    spec, _ = await json_of(request, SPEC)
+    view = await state_for(request)
+    check_active(view)
+    if object_version(request, "swarm") != swarm_version(view):
+        raise out_of_sequence()
+    row = swarm_of(view)
+    posted = json.loads(row.posted)
+    if _rotations(spec) not in (0, _rotations(posted.get("Spec", {}))):
+        raise no_authority("there is no root certificate to rotate")
+    row = evolve(row, posted=encoded(posted | {"Spec": kept_spec(spec)}))
+    roles = [role for role in NodeRole if flag(request, f"rotate{role.value.title()}Token")]
+    is_locked, wanted = bool(view.cluster_locks), _wants_lock(spec)
+    locks = is_locked if wanted is None else wanted
+    needs_key = locks and (not is_locked or flag(request, "rotateManagerUnlockKey"))
+    await _put(request, view, row, roles, os.urandom(UNLOCK_KEY_BYTES) if needs_key else None)
+    if is_locked and not locks:
+        await client.propose(UnlockCluster())
+    return Response()
+
+
+def _wants_lock(spec: Json) -> bool | None:
+    wanted: bool | None = spec.get("EncryptionConfig", {}).get("AutoLockManagers")
+    return wanted
+
+
+def _rotations(spec: Json) -> int:
+    return int(spec.get("CAConfig", {}).get("ForceRotate", 0))
+
+
+async def _put(
+    request: Request,
+    view: View,
+    row: DockerSwarm,
+    roles: Collection[NodeRole],
+    unlock_key: bytes | None,
+) -> None:
+    """Write the row with new tokens for these roles. Then lock the cluster with the key, if any."""
+    client = client_for(request, CHANGING_THE_SWARM)
+    shown, commands = [token for token in row.tokens if token.role not in roles], []
+    for role in roles:
+        token = JoinToken.new(())
+        kept = await backend_of(request).manager.vault.seal(SEALED_TOKEN, token.secret)
+        shown.append(ShownToken(id=token.id, role=role, sealed=kept.sealed, key_id=kept.key_id))
+        commands.append(token.command(role))
+    if unlock_key is not None and set(view.cluster_locks) <= {row.lock_id}:
+        row = evolve(row, lock_id=key_id_of(unlock_key))
+    command = PutDockerSwarm(swarm=evolve(row, tokens=tuple(shown)), new_tokens=tuple(commands))
+    try:
+        await client.propose(command)
+    except Conflict as error:
+        if swarm_of(backend_of(request).view).version != row.version:
+            raise out_of_sequence() from error
+        raise
+    if unlock_key is not None:
+        body = {"rotate": bool(view.cluster_locks)}
+        await client.call(Lane.CONTROL, LOCK, body, payloads=(unlock_key,))
+
+
+async def leave_swarm(request: Request) -> Response:
+    """Empty a cluster of one node. Refused without `force`, and with several nodes."""
+    client = client_for(request, CHANGING_THE_SWARM)
+    view = await state_for(request)
+    if not is_swarm_active(view):
+        raise Unavailable("This node is not part of a swarm")
+    # With several nodes the store refuses, and not with 503: docker-py takes that for success.
+    if not flag(request, "force") and count_nodes(view) <= 1:
+        raise Unavailable(
+            "You are attempting to leave the swarm on a node that is participating as a manager. "
+            "Removing the last manager erases all services, secrets, configs and networks. Use "
+            "`--force` to ignore this message."
+        )
+    await client.propose(LeaveDockerSwarm())
+    return Response()
+
+
+async def join_swarm(request: Request) -> Response:
+    """Refuse: a running manager belongs to its cluster."""
+    if is_swarm_active(await state_for(request, CHANGING_THE_SWARM)):
+        raise _already_part()
+    raise Invalid(
+        "a running manager cannot join another cluster",
+        hint="stop it, and run `meshswarm node join TOKEN` with an empty data directory",
+    )
+
+
+def _already_part() -> Unavailable:
+    return Unavailable(
+        "This node is already part of a swarm. A manager of meshswarm needs neither `init` nor "
+        "`join`; other hosts join it with `meshswarm node join TOKEN`."
+    )
+
+
+async def unlock_key(request: Request) -> Response:
+    """Answer with the unlock key, which managers have in memory; empty without a lock."""
+    view = await state_for(request, Need(AccessRole.ADMIN, "reading the unlock key"))
+    check_active(view)
+    protection = backend_of(request).manager.protection
+    lines = [encode(UNLOCK_KEY, await protection.found(key_id)) for key_id in view.cluster_locks]
+    return reply({"UnlockKey": "".join(lines)})
+
+
+async def unlock_swarm(request: Request) -> Response:
+    """Refuse: a manager that waits for its key serves no HTTP, so this one does not wait."""
+    check_active(await state_for(request, CHANGING_THE_SWARM))
+    raise Conflict("swarm is not locked", hint="for other managers: `meshswarm cluster unlock`")
+
+
+ROUTES = (
+    endpoint("GET", "/swarm", inspect_swarm),
+    endpoint("POST", "/swarm/init", init_swarm),
+    endpoint("POST", "/swarm/join", join_swarm),
+    endpoint("POST", "/swarm/leave", leave_swarm),
+    endpoint("POST", "/swarm/update", update_swarm),
+    endpoint("GET", "/swarm/unlockkey", unlock_key),
+    endpoint("POST", "/swarm/unlock", unlock_swarm),
+)

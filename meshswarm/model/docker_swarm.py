@@ -1,0 +1,43 @@
+"""Define the swarm as which Docker's API shows the cluster."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, field, frozen
+
+from meshswarm.ids import NodeId, Version
+from meshswarm.model.node import NodeRole
+
+SWARM = "swarm"
+"""The key of the only row."""
+
+SEALED_TOKEN = "swarm/join-token"
+"""The name to which the sealed secret of a join token is bound."""
+
+
+@frozen(kw_only=True)
+class ShownToken:
+    """A join token whose secret is kept, since Docker's API shows it again and again."""
+
+    id: str
+    role: NodeRole
+    sealed: bytes = field(repr=False)
+    key_id: str
+
+
+@frozen(kw_only=True)
+class DockerSwarm:
+    """What clients of Docker's API have set. A cluster without this row is an active swarm."""
+
+    name: str = SWARM
+    has_left: bool = False
+    """Whether `swarm leave` has emptied the cluster, and neither `init` nor a service followed."""
+    posted: str = "{}"
+    """The swarm's settings as JSON. They have no effect."""
+    tokens: tuple[ShownToken, ...] = ()
+    lock_id: str = ""
+    """The id of the unlock key, if the cluster was locked through Docker's API."""
+    node_names: Mapping[NodeId, str] = Factory(dict)
+    """The `Spec.Name` of nodes, which does not rename them."""
+    created_at_ms: int = 0
+    updated_at_ms: int = 0
+    version: Version = Version(0)
