@@ -19,7 +19,7 @@ from meshswarm.api.app import make_app
 from meshswarm.api.backend import Backend
 from meshswarm.api.credentials import Credentials
 from meshswarm.api.gate import Gate
-from meshswarm.api.tcp_port import TcpPort, closing_answer
+from meshswarm.api.tcp_port import TcpPort
 from meshswarm.api.tls import Tls
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Peer
@@ -71,7 +71,7 @@ class Connection(H11Protocol):
     def _head_is_late(self) -> None:
         if self.conn.trailing_data[0] and not self.transport.is_closing():
             late = f"the head of a request must arrive within {HEAD_S:g} s"
-            self.transport.write(closing_answer(408, late))
+            self.transport.write(sockets.closing_answer(408, late))
         self.transport.close()
 
 
@@ -130,7 +130,7 @@ class Connections:
             else:
                 with caller:
                     full = f"this socket has {tcp_port.MAX_CONNECTIONS} connections, its limit"
-                    await tcp_port.refuse(caller, 503, full)
+                    await sockets.refuse(caller, 503, full)
 
     async def _speak_on_port(self, caller: socket.socket, tls: ssl.SSLContext | None) -> None:
         await self._speak(caller, Way.TLS if tls else Way.PLAIN, tls=tls)

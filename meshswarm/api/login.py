@@ -10,7 +10,8 @@ from starlette.routing import Route
 from meshswarm.api import login_page
 from meshswarm.api.access import Login, Way, session_of
 from meshswarm.api.exchange import backend_of, status_of
-from meshswarm.api.origins import host_and_port, is_loopback
+from meshswarm.api.origins import host_and_port
+from meshswarm.api.sockets import is_loopback
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.model.credential import LINKS, SESSION_MS, digest_of
 from meshswarm.store.commands import Command, encode_command

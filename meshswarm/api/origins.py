@@ -1,12 +1,12 @@
 """Refuse requests that a foreign web page makes a browser send."""
 
-import ipaddress
 import re
 from collections.abc import Collection
 
 from starlette.requests import HTTPConnection
 
 from meshswarm.api.access import Way
+from meshswarm.api.sockets import is_loopback
 from meshswarm.errors import Denied
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -18,15 +18,6 @@ def host_and_port(request: HTTPConnection) -> tuple[str, str]:
     """Return the two parts of the Host header. They are empty if missing or malformed."""
     found = _HOST.fullmatch(request.headers.get("host", "").lower())
     return (found[1] or found[2], found[3] or "") if found else ("", "")
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether this name or address always means the own machine (RFC 6761, 6.3)."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return host == "localhost" or host.endswith(".localhost")
-    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def check_host(request: HTTPConnection, names: Collection[str]) -> None:

@@ -1,19 +1,25 @@
-"""Open the sockets on which the HTTP server listens."""
+"""Open the sockets on which the HTTP server listens, and accept or refuse their connections."""
 
 import asyncio
 import errno
+import ipaddress
+import json
 import logging
 import os
 import socket
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
 log = logging.getLogger("meshswarm.api")
 
 BACKLOG = 1_024
+
+LINGER_S = 1.0
+"""How long a refused caller has to read the reason."""
 
 
 @contextmanager
@@ -22,7 +28,7 @@ def unix_socket(path: Path) -> Iterator[socket.socket]:
 
     A socket that a killed process left is replaced. Raises `OSError`.
     """
-    path.parent.mkdir(parents=True, exist_ok=True)
+    path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)  # as `agent.files_dir` makes it
     folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
     try:
         short = f"/proc/self/fd/{folder}/{path.name}"  # an address has 107 bytes at most
@@ -71,6 +77,35 @@ async def accepted(listener: socket.socket) -> tuple[socket.socket, Any]:
         else:
             caller.setblocking(False)
             return caller, address
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether this name or address always means the own machine (RFC 6761, 6.3)."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host == "localhost" or host.endswith(".localhost")
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+
+
+def closing_answer(status: int, message: str) -> bytes:
+    """Return a whole response, for a connection that has sent no request that could be answered."""
+    body = json.dumps({"message": message})
+    return (
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nconnection: close\r\n"
+        f"content-type: application/json\r\ncontent-length: {len(body)}\r\n\r\n{body}"
+    ).encode()
+
+
+async def refuse(caller: socket.socket, status: int, message: str) -> None:
+    """Send the reason. Closing with unread input would reset the connection, and lose it."""
+    loop = asyncio.get_running_loop()
+    with suppress(OSError):
+        async with asyncio.timeout(LINGER_S):
+            await loop.sock_recv(caller, 1 << 16)
+            await loop.sock_sendall(caller, closing_answer(status, message))
+            caller.shutdown(socket.SHUT_WR)
+            await loop.sock_recv(caller, 1 << 16)
 
 
 def _remove_if_dead(path: str) -> None:

@@ -4,17 +4,14 @@ Anybody may connect here. A connection's first byte shows whether it begins with
 """
 
 import asyncio
-import json
 import logging
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from http import HTTPStatus
 from weakref import WeakValueDictionary
 
 from meshswarm.api import sockets
-from meshswarm.api.origins import is_loopback
+from meshswarm.api.sockets import is_loopback, refuse
 from meshswarm.api.tls import Tls
 from meshswarm.errors import MeshswarmError
 
@@ -34,9 +31,6 @@ MAX_HANDSHAKES_OF_ONE_HOST = 8
 
 HANDSHAKE_S = 10.0
 """The time from the start of a connection to the end of its handshake."""
-
-LINGER_S = 1.0
-"""How long a refused caller has to read the reason."""
 
 TLS_HANDSHAKE = b"\x16"
 
@@ -104,23 +98,3 @@ class TcpPort:
             await refuse(caller, 400, "plain HTTP is served on loopback only; use https://")
             return False
         return True
-
-
-def closing_answer(status: int, message: str) -> bytes:
-    """Return a whole response, for a connection that has sent no request that could be answered."""
-    body = json.dumps({"message": message})
-    return (
-        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nconnection: close\r\n"
-        f"content-type: application/json\r\ncontent-length: {len(body)}\r\n\r\n{body}"
-    ).encode()
-
-
-async def refuse(caller: socket.socket, status: int, message: str) -> None:
-    """Send the reason. Closing with unread input would reset the connection, and lose it."""
-    loop = asyncio.get_running_loop()
-    with suppress(OSError):
-        async with asyncio.timeout(LINGER_S):
-            await loop.sock_recv(caller, 1 << 16)
-            await loop.sock_sendall(caller, closing_answer(status, message))
-            caller.shutdown(socket.SHUT_WR)
-            await loop.sock_recv(caller, 1 << 16)

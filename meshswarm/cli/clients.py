@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import evolve
 
+from meshswarm.cli import client_credentials
 from meshswarm.cli.complete import complete_client, complete_stack
 from meshswarm.cli.listing import Filters, Watch, show_list
 from meshswarm.cli.messages import say
@@ -238,6 +239,12 @@ def revoke(
 
     options = options_of(ctx, output)
     show(options, effects(ask(options, lambda client: _revoke(client, names))))
+
+
+app.command("token")(client_credentials.token)
+app.command("certificate")(client_credentials.certificate)
+app.command("credentials")(client_credentials.credentials)
+app.command("logout")(client_credentials.logout)
 
 
 async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:

@@ -41,6 +41,7 @@ COMMANDS = {
     "simulate": "meshswarm.cli.simulate:simulate",
     "events": "meshswarm.cli.events:events",
     "top": "meshswarm.cli.top:top",
+    "dashboard": "meshswarm.cli.dashboard:dashboard",
     "exec": "meshswarm.cli.execute:exec_",
     "cp": "meshswarm.cli.copy:cp",
     "doctor": "meshswarm.cli.doctor.command:doctor",

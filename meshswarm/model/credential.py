@@ -43,6 +43,8 @@ class Credential:
     member_id: NodeId
     digest: bytes = field(repr=False)
     """`digest_of` the secret, or of the certificate in DER."""
+    link_id: str = ""
+    """The link that started this session. Ending the link ends the session too."""
     since_ms: int = 0
     expires_at_ms: int | None = None
     """The log time from which the credential is refused; None if it does not expire."""

@@ -1,4 +1,4 @@
-"""The bytes of secrets and join tokens appear only where the user was shown them."""
+"""The bytes of secrets, join tokens and logins appear only where the user was shown them."""
 
 import os
 import subprocess
@@ -7,12 +7,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import httpx2
 import pytest
 
 from meshswarm.join_token import token_in
 from meshswarm.pasted_line import JOIN_TOKEN, decode
 from tests.support.dev import eventually
+from tests.support.http_api import free_address
 from tests.support.joined_nodes import JoinedNodes, joined_nodes
+from tests.support.patience import PATIENCE_S
 from tools.bench.lab import command
 
 pytestmark = pytest.mark.slow
@@ -86,12 +89,30 @@ def forms_of(line: str) -> set[bytes]:
     return {line.encode(), secret, secret.hex().encode(), repr(secret)[2:-1].encode()}
 
 
+def logins_of(nodes: JoinedNodes, address: str, folder: Path) -> set[bytes]:
+    """Make and use each kind of credential for HTTP, and return the secrets."""
+    nodes.dev.run("client", "add", "anna")
+    token = nodes.dev.run("client", "token", "anna").strip()
+    link = nodes.dev.run("dashboard", "--print", "--url", f"http://{address}").strip()
+    nodes.dev.run("client", "certificate", "anna", str(folder))
+    key = (folder / "key.pem").read_text().splitlines()[2]
+    (folder / "key.pem").unlink()
+    with httpx2.Client(base_url=f"http://{address}", trust_env=False, timeout=PATIENCE_S) as http:
+        assert 200 == http.get("/ui/", headers={"authorization": f"Bearer {token}"}).status_code
+        assert 200 == http.get(link, follow_redirects=True).status_code
+        (cookie,) = http.cookies.values()
+    return {one.encode() for one in (token, link.rpartition("/")[2], cookie, key)}
+
+
 def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    address = free_address()  # only n1 is a manager
     with (
-        joined_nodes(tmp_path / "nodes", MESHSWARM_LOG_LEVEL="debug") as nodes,
+        joined_nodes(
+            tmp_path / "nodes", MESHSWARM_LOG_LEVEL="debug", MESHSWARM_HTTP_LISTEN=address
+        ) as nodes,
         watched_processes() as processes,
     ):
         nodes.init("n1")
@@ -105,9 +126,15 @@ def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(
         printed.append(told(nodes, SECRET, "secret", "create", "word", "-", exit_code=6))
         nodes.dev.deploy(COMPOSE)
         eventually(lambda: len(nodes.dev.tasks("t_web")) == 2)
-        listings = ("secret", "ls"), ("cluster", "token", "ls"), ("cluster", "log")
+        logins = logins_of(nodes, address, tmp_path / "certificate")
+        listings = (
+            ("secret", "ls"),
+            ("cluster", "token", "ls"),
+            ("cluster", "log"),
+            ("client", "credentials"),
+        )
         printed += [nodes.dev.run(*listing, "-o", "json") for listing in listings]
-        words = {SECRET.encode()}.union(*map(forms_of, (line, *nodes.tokens.values())))
+        words = {SECRET.encode(), *logins}.union(*map(forms_of, (line, *nodes.tokens.values())))
         files = [path for path in tmp_path.rglob("*") if path.is_file()]
         assert {"log-1", "n1.log", "n2.log", "roster"} <= {path.name for path in files}
         places = {str(path.relative_to(tmp_path)): path.read_bytes() for path in files}

@@ -233,7 +233,9 @@ class Cluster:
             if manager.data.is_symlink():
                 there = manager.data.readlink()
                 manager.data.unlink()
-                shutil.copytree(there, manager.data, ignore=shutil.ignore_patterns("ballast"))
+                shutil.copytree(
+                    there, manager.data, ignore=shutil.ignore_patterns("ballast", "*.sock")
+                )
 
 
 def _node(rig: Rig, name: str) -> NewNode:

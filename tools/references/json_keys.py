@@ -7,6 +7,7 @@ from attrs import frozen
 
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli import (
+    client_credentials,
     clients,
     cluster,
     config_and_secret,
@@ -32,6 +33,7 @@ from meshswarm.cli.stack_changes import Change
 from meshswarm.cli.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.control.why import Exit, SlotReport, WhyReport
 from meshswarm.model.access import AccessRole
+from meshswarm.model.credential import CredentialKind
 from meshswarm.model.job import Concurrency, MissedFires, RunPhase, Trigger
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, UpdateOrder
@@ -272,6 +274,18 @@ SECTIONS = (
             "public_key": "Its public key",
             "role": one_of(AccessRole),
             "stacks": "The only stacks that it may change; empty for all",
+        },
+    ),
+    Section(
+        "Credentials",
+        "`client credentials`",
+        keys_of(client_credentials.credential_row),
+        {
+            "age": "The time since it was created, in words",
+            "client": "The client that it logs in",
+            "expires_at": "When it ends; `null` if it does not",
+            "expires_in": "The time until then, in words",
+            "kind": one_of(CredentialKind),
         },
     ),
     Section(

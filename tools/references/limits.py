@@ -9,7 +9,9 @@ from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.volumes.data import MAX_STREAMS
+from meshswarm.api import connections, tcp_port
 from meshswarm.api.dashboard import children, deploy, terminal
+from meshswarm.cluster.http_tunnels import MAX_TUNNELS
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
@@ -22,6 +24,7 @@ from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,
     configs,
+    credentials,
     entry,
     files,
     images,
@@ -177,6 +180,38 @@ LIMITS = {
             "The file is refused",
         ),
         Limit("Terminals on one manager", _number(terminal.MAX_TERMINALS), "No further one opens"),
+    ),
+    "Callers over HTTP": (
+        Limit(
+            "Tokens, certificates, links and sessions",
+            f"{credentials.MAX_CREDENTIALS:,}; {credentials.MAX_OF_A_KIND} of each for a client",
+            "The command or the login is refused",
+        ),
+        Limit(
+            "Connections to a manager's port",
+            f"{tcp_port.MAX_CONNECTIONS:,}; {tcp_port.MAX_FROM_ONE_HOST} from one host",
+            "Status 503; 429. A TLS handshake fails",
+        ),
+        Limit("Connections to a manager's socket", _number(tcp_port.MAX_CONNECTIONS), "Status 503"),
+        Limit(
+            "Connections of one client through `dashboard`",
+            _number(MAX_TUNNELS),
+            "The next manager is asked",
+        ),
+        Limit(
+            "New connections on the port",
+            f"{1 / tcp_port.ACCEPT_PAUSE_S:.0f} a second",
+            "Further ones wait",
+        ),
+        Limit(
+            "TLS handshakes at the same time",
+            f"{tcp_port.MAX_HANDSHAKES}; {tcp_port.MAX_HANDSHAKES_OF_ONE_HOST} of one host",
+            "Further ones wait",
+        ),
+        Limit(
+            "Time for a TLS handshake", f"{tcp_port.HANDSHAKE_S:g} s", "The connection is closed"
+        ),
+        Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
     ),
     "A node": (
         Limit("Length of a log line", _size(interface.MAX_LINE), "The line is cut into several"),

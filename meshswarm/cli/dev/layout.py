@@ -2,6 +2,7 @@
 
 client.toml client.key     how clients reach the cluster
 supervisor.json            the process that runs the nodes; dev.lock is its claim
+dashboard.port             the port on which the supervisor forwards the dashboard
 dev.log                    the output of a detached supervisor
 n1/ node.toml node.key     the first node, with the files that `config init` writes
     node.log process.json  its output, and its process while it runs
@@ -99,6 +100,11 @@ class Layout:
     def log(self) -> Path:
         """Return the file with the output of a detached supervisor."""
         return self.root / "dev.log"
+
+    @property
+    def dashboard_port(self) -> Path:
+        """Return the file with the port of the dashboard, while the cluster runs."""
+        return self.root / "dashboard.port"
 
     @property
     def exists(self) -> bool:

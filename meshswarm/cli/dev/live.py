@@ -81,6 +81,8 @@ class Screen:
         self.view = View()
         self.leader: str | None = None
         self.trouble: str | None = None
+        self.entrances: list[str] = []
+        """Lines that say where the dashboard and Docker's API are."""
 
     def tell(self, text: str) -> None:
         """Show an event, as an entry of the view or as a line."""
@@ -118,6 +120,8 @@ class Screen:
             parts.create_task(self._follow_leader(client), name="follow the leader")
 
     def _say_next(self) -> None:
+        for line in self.entrances:
+            say(line)
         say(f"try next, in another terminal ({self._layout.root}):")
         for line in try_next(self._example or replicated_service(self.view)):
             say(f"  {line}")
@@ -176,6 +180,7 @@ class Screen:
         hints = [Text("in another terminal:", style="bold"), *hints, Text("")]
         room = height - len(nodes.rows) - 7  # title, 2 headings, 2 blank lines, last line, cursor
         addresses = self._addresses()[: max(0, min(ADDRESSES_MAX, room - EVENTS_MIN))]
+        addresses += self.entrances[: max(0, room - len(addresses) - EVENTS_MIN)]
         room -= len(addresses)
         if room < len(services.rows) + EVENTS_MIN + 1 + len(hints):
             hints = []

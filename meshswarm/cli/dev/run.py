@@ -15,6 +15,7 @@ from attrs import frozen
 from meshswarm.cli.deploy import load_stack, put_files, put_stack, with_images
 from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
+from meshswarm.cli.dev.dashboard import entrances
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.live import Screen, addresses_of, example_of, replicated_service, try_next
 from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
@@ -82,6 +83,7 @@ async def _run(options: Options, files: Layout, stack: "Loaded | None") -> None:
             outcome = await client.propose(PutStack(spec=spec))
             for name, effect in outcome.effects:
                 screen.tell(f"{name} {effect}")
+        screen.entrances = await entrances(client, files)
         await screen.run(client, options)
 
 
@@ -95,7 +97,7 @@ def in_background(options: Options, wanted: Wanted) -> None:
     supervisor = _detached(files)
     try:
         _wait_for(supervisor, files)
-        known = asyncio.run(_wait_until_up(options, files))
+        known, lines = asyncio.run(_wait_until_up(options, files))
     except (MeshswarmError, KeyboardInterrupt):
         control.stop(files)
         raise
@@ -103,16 +105,19 @@ def in_background(options: Options, wanted: Wanted) -> None:
         asyncio.run(_deploy(options, files, stack))
         for line in addresses_of(stack.spec.services):
             say(line)
+    for line in lines:
+        say(line)
     say("try next, in any terminal:")
     for line in try_next(example_of(stack.spec) if stack else known):
         say(f"  {line}")
 
 
-async def _wait_until_up(options: Options, files: Layout) -> str | None:
-    """Wait until the cluster is up, and return a service that it already has, or None."""
+async def _wait_until_up(options: Options, files: Layout) -> tuple[str | None, list[str]]:
+    """Wait until the cluster is up. Return a service that it has or None, and its entrances."""
     async with options.connect(files.client) as client:
         await wait_until_up(client, files, say)
-        return replicated_service(await client.read(Table.SERVICES))
+        known = replicated_service(await client.read(Table.SERVICES))
+        return known, await entrances(client, files)
 
 
 async def _deploy(options: Options, files: Layout, stack: "Loaded") -> None:

@@ -18,6 +18,7 @@ from attrs import frozen
 
 from meshswarm.cli.dev import layout as layouts
 from meshswarm.cli.dev import processes
+from meshswarm.cli.dev.dashboard import forwarding
 from meshswarm.cli.dev.hosts import end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.messages import count, say
@@ -138,8 +139,9 @@ async def supervising(layout: Layout, tell: Tell) -> AsyncIterator[Supervisor]:
             for node in layout.nodes():
                 node.request.unlink(missing_ok=True)
                 supervisor.start(node)
-            processes.note(layout.supervisor, os.getpid())
-            yield supervisor
+            async with forwarding(layout, tell):
+                processes.note(layout.supervisor, os.getpid())
+                yield supervisor
         finally:
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                 loop.add_signal_handler(number, tell, "ending already; a moment")

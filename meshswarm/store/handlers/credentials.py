@@ -33,7 +33,7 @@ LIFETIMES_MS = {
 }
 
 
-def put_credential(transaction: Transaction, command: PutCredential) -> Effects:
+def put_credential(transaction: Transaction, command: PutCredential, link_id: str = "") -> Effects:
     """Add a credential, and delete those that nobody can use any more."""
     view, kind = transaction.view, command.kind
     client = _client(view, command.member_id)
@@ -47,6 +47,7 @@ def put_credential(transaction: Transaction, command: PutCredential) -> Effects:
         kind=kind,
         member_id=client.id,
         digest=command.digest,
+        link_id=link_id,
         since_ms=view.clock_ms,
         expires_at_ms=None if lifetime_ms is None else view.clock_ms + lifetime_ms,
     )
@@ -76,7 +77,7 @@ def start_session(transaction: Transaction, command: StartSession) -> Effects:
     session = PutCredential(
         member_id=link.member_id, kind=CredentialKind.SESSION, digest=command.digest
     )
-    effects = put_credential(transaction, session)
+    effects = put_credential(transaction, session, link.id)
     if link.kind is CredentialKind.LINK:
         transaction.drop_row(Table.CREDENTIALS, link.id)
     return effects
@@ -86,12 +87,14 @@ def end_credentials(transaction: Transaction, command: EndCredentials) -> Effect
     """Delete all the named credentials, or none of them."""
     view = transaction.view
     client = _client(view, command.member_id)
-    own = {row.id: row for row in view.credentials.values() if row.member_id == client.id}
-    if unknown := [one for one in command.ids if one not in own]:
+    own = [row for row in view.credentials.values() if row.member_id == client.id]
+    known = {one for row in own for one in (row.id, row.link_id) if one}
+    if unknown := [one for one in command.ids if one not in known]:
         raise NotFound(
             f"{client.name} has no credential {unknown[0]:.40}", hint="meshswarm client credentials"
         )
-    ended = sorted(set(command.ids) or (one for one in own if own[one].kind in LIFETIMES_MS))
+    named = set(command.ids) or {row.id for row in own if row.kind in LIFETIMES_MS}
+    ended = sorted(row.id for row in own if row.id in named or row.link_id in named)
     for row_id in ended:
         transaction.drop_row(Table.CREDENTIALS, row_id)
     return tuple((row_id, "ended") for row_id in ended)

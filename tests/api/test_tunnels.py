@@ -1,0 +1,103 @@
+"""The dashboard of managers without an open port, through a port of the client's machine."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import httpx2
+import pytest
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from meshswarm.api import health
+from meshswarm.api.access import caller_of
+from meshswarm.cli import credential_calls
+from meshswarm.cli.http_forwarding import Forwarder, listening
+from meshswarm.client import Client, connected
+from meshswarm.errors import Denied
+from meshswarm.mesh import keys
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.credential import CredentialKind
+from meshswarm.store.member_commands import PutClientKey
+from tests.support.http_api import new_client, new_secret, serving
+from tests.support.managers import Managers, managers
+from tests.support.patience import PATIENCE_S
+
+
+async def echo(request: Request) -> Response:
+    caller = caller_of(request)
+    return Response(await request.body() or f"{caller.name} {caller.access.role.value}")
+
+
+@asynccontextmanager
+async def viewer_of(cluster: Managers) -> AsyncIterator[Client]:
+    pair, access = keys.generate(), Access(role=AccessRole.VIEW)
+    leader = await cluster.leads()
+    await leader.propose(PutClientKey(name="anna", public_key=pair.public, access=access))
+    for member in cluster.members:
+        await member.read()
+    async with connected(pair, name="anna", managers=[one.peer for one in cluster.members]) as one:
+        yield one
+
+
+@asynccontextmanager
+async def forwarded(client: Client, told: list[str]) -> AsyncIterator[httpx2.AsyncClient]:
+    with listening() as listener:
+        base = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        async with (
+            asyncio.TaskGroup() as tasks,
+            httpx2.AsyncClient(
+                base_url=base, headers={"origin": base}, trust_env=False, timeout=PATIENCE_S
+            ) as http,
+        ):
+            forwarding = tasks.create_task(Forwarder(client, told.append).serve(listener))
+            yield http
+            forwarding.cancel()
+
+
+async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_path, monkeypatch):
+    route = Route("/ui/echo", echo, methods=["GET", "POST"])
+    monkeypatch.setattr(health, "ROUTES", (*health.ROUTES, route))
+    told: list[str] = []
+    async with managers(tmp_path) as cluster:
+        _, second, third = cluster.members  # the first one serves no HTTP
+        async with (
+            serving(third),
+            viewer_of(cluster) as client,
+            forwarded(client, told) as http,
+        ):
+            link = await credential_calls.new_link(client)
+            async with serving(second):
+                assert 401 == (await http.get("/ui/echo")).status_code
+                boss = await new_client(second, "boss")
+                token = await new_secret(second, boss, CredentialKind.TOKEN)
+                foreign = await http.get("/ui/echo", headers={"authorization": f"Bearer {token}"})
+                assert 401 == foreign.status_code
+                assert 303 == (await http.get(f"/login/{link}")).status_code
+                body = os.urandom(2 << 20)
+                assert body == (await http.post("/ui/echo", content=body)).content
+                await http.get("/ui/echo", headers={"connection": "close"})
+                await second.stop()
+            assert "anna view" == (await http.get("/ui/echo")).text
+            assert [f"the dashboard comes from {name}" for name in ("n2", "n3")] == told
+            await third.read()
+            await credential_calls.end(client, client.member_id, [credential_calls.id_of(link)])
+            await third.read()
+            assert 401 == (await http.get("/ui/echo")).status_code
+
+
+async def test_only_admins_change_the_credentials_of_others(tmp_path):
+    async with managers(tmp_path, count=1) as cluster, viewer_of(cluster) as client:
+        boss = await new_client(cluster.members[0], "boss")
+        with pytest.raises(Denied, match="another client needs the role admin"):
+            await credential_calls.new_token(client, boss.id, None)
+        with pytest.raises(Denied, match="another client needs the role admin"):
+            await credential_calls.new_certificate(client, boss.id, "boss", None)
+        with pytest.raises(Denied, match="another client needs the role admin"):
+            await credential_calls.end(client, boss.id, ())
+        await credential_calls.new_token(client, client.member_id, None)
+        assert not (await client.read()).credentials, "only admins list them"
+        rows = (await cluster.members[0].read()).credentials.values()
+        assert [client.member_id] == [row.member_id for row in rows]
