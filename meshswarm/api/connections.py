@@ -47,13 +47,17 @@ class Connection(H11Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Limit the time for all input that no handler waits for."""
-        # Until the first request, the timer runs already.
-        if self._head_timer is None and self.cycle.response_complete:
-            self._head_timer = self.loop.call_later(HEAD_S, self._head_is_late)
+        self._start_head_timer()
         before = self.scope
         super().data_received(data)
         if self.scope is not before:
             self._stop_head_timer()
+
+    def on_response_complete(self) -> None:
+        """Limit the time for a next request that has begun already."""
+        super().on_response_complete()
+        if self.conn.trailing_data[0]:
+            self._start_head_timer()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the timer with the connection."""
@@ -62,6 +66,11 @@ class Connection(H11Protocol):
 
     def _unsupported_upgrade_warning(self) -> None:
         """Log nothing: `docker.raw_stream` takes over the connections that the engine upgrades."""
+
+    def _start_head_timer(self) -> None:
+        # Until the first request, the timer runs already.
+        if self._head_timer is None and self.cycle.response_complete:
+            self._head_timer = self.loop.call_later(HEAD_S, self._head_is_late)
 
     def _stop_head_timer(self) -> None:
         if self._head_timer is not None:

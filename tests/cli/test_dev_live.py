@@ -10,6 +10,7 @@ from meshswarm.cli.context_files import choose
 from meshswarm.cli.dev import live
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.live import Screen, example_of, try_next
+from meshswarm.cli.http_forwarding import link_at
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
@@ -76,6 +77,14 @@ def test_ports_on_every_node_are_shown_as_addresses(
     screen.changed()
     screen.changed()
     assert expected == [line for line in capsys.readouterr().err.splitlines() if " is at " in line]
+
+
+@pytest.mark.parametrize("height", [16, 24, 50])
+def test_the_link_to_the_dashboard_is_shown_whole(screen: Screen, height: int) -> None:
+    screen.entrances = [f"dashboard: {link_at(65535, 'x' * 22)}", "docker -H unix:///docker.sock"]
+    lines = drawn(screen, height)
+    assert len(lines) < height
+    assert set(screen.entrances) <= set(lines)
 
 
 def test_a_small_terminal_counts_the_services_that_it_leaves_out(screen: Screen) -> None:

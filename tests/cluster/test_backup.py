@@ -18,10 +18,12 @@ from meshswarm.cluster.state_hash import Fingerprint, state_fingerprint
 from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index
 from meshswarm.mesh.keys import raw
+from meshswarm.model.credential import CredentialKind
 from meshswarm.model.registry import RegistryLogin, sealed_name
 from meshswarm.store.commands import PutConfig, PutSecret
 from meshswarm.store.registry_commands import PutRegistryLogin
 from meshswarm.store.view import View
+from tests.support.http_api import new_client, new_secret
 from tests.support.managers import OPS_PEER, Manager, Managers, idle_service, managers, until
 
 
@@ -110,6 +112,8 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         fields = asdict(await seat.vault.seal(name, b"sesame"))
         login = RegistryLogin(host="registry.test", username="ada", **fields)
         await leader.propose(PutRegistryLogin(login=login))
+        await new_secret(leader, await new_client(leader, "anna"), CredentialKind.TOKEN)
+        authority = await seat.vault.derived(b"http authority")
         views = remembered(cluster)
         await leader.propose(idle_service("web"))
         assert 0 == await cluster.command("cluster", "backup", str(file), key_file)
@@ -135,6 +139,8 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         view = await first.read()
         assert view.service_named("web") is not None
         assert b"correct horse" == first.seat.vault.opened(view.secrets["db"])
+        assert authority == await first.seat.vault.derived(b"http authority")
+        assert not view.credentials, "they belong to the clients of the old cluster"
         login = view.registry_logins[login.host]
         assert b"sesame" == first.seat.vault.unsealed(name, login.sealed, login.key_id)
         assert {first.keys.id} == view.secrets_keys[sealed.key_id].sealed_for.keys()

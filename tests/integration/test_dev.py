@@ -2,13 +2,18 @@
 
 import json
 import os
+import re
 import signal
 import socket
+import subprocess
 from pathlib import Path
 
+import httpx2
 import pytest
 
 from tests.support.dev import Dev, dev_cluster, eventually, is_alive, process_service
+from tests.support.patience import PATIENCE_S
+from tools.bench.lab import command
 
 pytestmark = pytest.mark.slow
 
@@ -118,15 +123,42 @@ def test_a_node_that_was_cut_off_stops_what_is_no_longer_its_own(tmp_path: Path)
 
 
 def test_losing_the_leader_costs_an_election(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
+    browser = httpx2.Client(trust_env=False, follow_redirects=True, timeout=PATIENCE_S)
+    with dev_cluster(tmp_path) as dev, browser:
         dev.deploy(process_service(replicas=3))
+        dev.run("cluster", "elect", "n1")  # which serves the dashboard first
         leader = dev.leader()
+        (link,) = re.findall(r"^dashboard: (http://\S+)$", dev.greeting, re.MULTILINE)
+        page = browser.get(link).raise_for_status().url
+        assert f"docker -H unix://{dev.directory}/n1/state/docker.sock\n" in dev.greeting
         told = dev.dev("kill", "leader", timeout_s=90)
         assert "new leader" in told
         assert leader not in {dev.leader()}
         eventually(lambda: _settled(dev, 3))
+        assert [200, 200] == [browser.get(one).status_code for one in (page, link)]
         dev.run("service", "scale", "t_web=4")
         assert _settled(dev, 4)
+
+
+def test_the_dashboard_command_logs_one_browser_in_until_it_ends(tmp_path: Path) -> None:
+    opened, browser = tmp_path / "opened", tmp_path / "browser"
+    browser.write_text(f'#!/bin/sh\necho "$1" > {opened}.part; mv {opened}.part {opened}\n')
+    browser.chmod(0o700)
+    with dev_cluster(tmp_path, "--nodes", "1") as dev:
+        arguments = command("--context", str(dev.context), "dashboard")
+        with subprocess.Popen(arguments, env={**os.environ, "BROWSER": str(browser)}) as process:
+            try:
+                eventually(opened.exists)
+                with httpx2.Client(
+                    trust_env=False, follow_redirects=True, timeout=PATIENCE_S
+                ) as http:
+                    link = opened.read_text().strip()
+                    assert [200, 403] == [http.get(link).status_code for _ in range(2)]
+                assert "session" in {row["kind"] for row in dev.rows("client", "credentials")}
+            finally:
+                process.terminate()
+        assert 0 == process.returncode
+        assert ["standing_link"] == [row["kind"] for row in dev.rows("client", "credentials")]
 
 
 def test_leadership_moves_on_demand(tmp_path: Path) -> None:

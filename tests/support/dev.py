@@ -19,6 +19,8 @@ class Dev:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.greeting = ""
+        """What `dev --detach` has said."""
 
     @property
     def context(self) -> Path:
@@ -87,7 +89,9 @@ def dev_cluster(directory: Path, *arguments: str) -> Iterator[Dev]:
     """A running cluster of three nodes; ended, with all its tasks, whatever happens."""
     dev = Dev(directory / "dev")
     try:
-        dev.dev("--detach", *arguments)
+        done = dev.try_("dev", "--detach", *arguments, "--data-dir", str(dev.directory))
+        assert done.returncode == 0, f"{done.returncode}\n{done.stdout}\n{done.stderr}"
+        dev.greeting = done.stderr
         yield dev
     finally:
         if dev.directory.exists():
