@@ -36,7 +36,7 @@ Expires = Annotated[
 
 
 def token(ctx: typer.Context, name: Name, expires: Expires = "never") -> None:
-    """Print a bearer token with which a program logs in over HTTP as a client.
+    """Print a token that logs a program in over HTTP.
 
     The token is a secret, which is kept nowhere else. It has the client's role on every manager.
 
@@ -67,9 +67,10 @@ def certificate(
         bool, typer.Option("--force", help="Replace files that are in the folder already.")
     ] = False,
 ) -> None:
-    """Write ca.pem, cert.pem and key.pem, with which Docker's tools log in as a client.
+    """Write the files with which Docker's tools log in.
 
-    Name the folder in DOCKER_CERT_PATH. key.pem is a secret, which is kept nowhere else.
+    They are ca.pem, cert.pem and key.pem. Name their folder in DOCKER_CERT_PATH. key.pem is a
+    secret, which is kept nowhere else.
 
     Example: `meshswarm client certificate anna ~/.docker/shop`
     """
@@ -100,7 +101,7 @@ def certificate(
 def credentials(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List the valid tokens, certificates, links and browser sessions, without their secrets.
+    """List tokens, certificates, links and browser sessions.
 
     Example: `meshswarm client credentials --filter client=anna`
     """

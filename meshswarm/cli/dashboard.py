@@ -44,10 +44,10 @@ def dashboard(
         ),
     ] = None,
 ) -> None:
-    """Open the cluster's dashboard in a browser, with the rights of your client key.
+    """Open the cluster's dashboard in a browser.
 
-    The command prints a link that logs one browser in. Until Ctrl-C, it forwards a local port to a
-    manager, so the managers need no open port for HTTP.
+    The command prints a link that logs one browser in, with the rights of your client key. Until
+    Ctrl-C, it forwards a local port to a manager, so the managers need no open port for HTTP.
 
     Example: `meshswarm dashboard --print`
     """

@@ -9,15 +9,17 @@ import importlib
 from typing import TYPE_CHECKING, TypeVar
 
 from meshswarm import codec
+from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.proposals import Proposals
 from meshswarm.cluster.secret_encryption import SecretEncryption
-from meshswarm.errors import Invalid
+from meshswarm.errors import Invalid, Unavailable
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.access import AccessRole, Need, check_role
 from meshswarm.store.commands import encode_command
 from meshswarm.store.credential_commands import EndCredentials, PutCredential
+from meshswarm.store.view import Table
 
 if TYPE_CHECKING:
     from meshswarm.cluster.http_authority import Authority
@@ -32,7 +34,10 @@ FOR_OTHERS = Need(AccessRole.ADMIN, "changing the credentials of another client"
 class HttpAccess:
     """A part of each manager."""
 
-    def __init__(self, proposals: Proposals, vault: SecretEncryption, endpoint: Endpoint) -> None:
+    def __init__(
+        self, feed: ChangeFeed, proposals: Proposals, vault: SecretEncryption, endpoint: Endpoint
+    ) -> None:
+        self._feed = feed
         self._proposals = proposals
         self._vault = vault
         self._authority: Authority | None = None
@@ -54,6 +59,9 @@ class HttpAccess:
         command, caller = codec.structure(request.body, kind), request.peer
         if command.member_id != caller.id:
             check_role(caller.name, caller.access, FOR_OTHERS)
+        elif caller.id not in self._feed.view.members:  # in the first second of a cluster
+            self._feed.wake(Table.MEMBERS)  # the leader then adds the clients of its settings file
+            raise Unavailable(f"the leader has not added the client {caller.name} to the state yet")
         outcome = await self._proposals.submit(encode_command(command), None, caller.name)
         if outcome.error is not None:
             raise outcome.error

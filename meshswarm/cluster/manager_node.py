@@ -208,7 +208,7 @@ class ManagerNode:
             self.vault,
             self._identity.name,
         )
-        self.http_access = HttpAccess(self.proposals, self.vault, self._endpoint)
+        self.http_access = HttpAccess(self.driver.hub, self.proposals, self.vault, self._endpoint)
         self.http_tunnels = HttpTunnels(self._endpoint)
         self._backups = BackupSource(
             self.driver,

@@ -14,6 +14,7 @@ from meshswarm.cluster.backup.keys import Secret
 from meshswarm.cluster.backup.restoring import restore
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.membership import Membership
+from meshswarm.cluster.secret_encryption import Sealed
 from meshswarm.cluster.state_hash import Fingerprint, state_fingerprint
 from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index
@@ -96,6 +97,18 @@ def state_at_start(manager: Manager, cluster: Managers, directory: Path) -> Rest
     return ManagerNode.recover(directory, identity, membership, cluster.settings, wrapping)
 
 
+async def store_secrets(leader: Manager) -> tuple[Sealed, RegistryLogin]:
+    """Store a secret, a login for a registry, and a client's token."""
+    assert leader.seat is not None
+    sealed = await leader.seat.vault.seal("db", b"correct horse")
+    await leader.propose(PutSecret(name="db", **asdict(sealed)))
+    fields = asdict(await leader.seat.vault.seal(sealed_name("registry.test"), b"sesame"))
+    login = RegistryLogin(host="registry.test", username="ada", **fields)
+    await leader.propose(PutRegistryLogin(login=login))
+    await new_secret(leader, await new_client(leader, "anna"), CredentialKind.TOKEN)
+    return sealed, login
+
+
 async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secrets(
     tmp_path: Path, key_file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -104,16 +117,8 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         leader = await cluster.leads()
         seat = leader.seat
         assert seat is not None
-        sealed = await seat.vault.seal("db", b"correct horse")
-        await leader.propose(
-            PutSecret(name="db", sealed=sealed.sealed, digest=sealed.digest, key_id=sealed.key_id)
-        )
-        name = sealed_name("registry.test")
-        fields = asdict(await seat.vault.seal(name, b"sesame"))
-        login = RegistryLogin(host="registry.test", username="ada", **fields)
-        await leader.propose(PutRegistryLogin(login=login))
-        await new_secret(leader, await new_client(leader, "anna"), CredentialKind.TOKEN)
-        authority = await seat.vault.derived(b"http authority")
+        sealed, login = await store_secrets(leader)
+        authority = await seat.vault.derived(b"tls")
         views = remembered(cluster)
         await leader.propose(idle_service("web"))
         assert 0 == await cluster.command("cluster", "backup", str(file), key_file)
@@ -139,8 +144,9 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         view = await first.read()
         assert view.service_named("web") is not None
         assert b"correct horse" == first.seat.vault.opened(view.secrets["db"])
-        assert authority == await first.seat.vault.derived(b"http authority")
-        assert not view.credentials, "they belong to the clients of the old cluster"
+        assert (authority, 0) == (await first.seat.vault.derived(b"tls"), len(view.credentials))
         login = view.registry_logins[login.host]
-        assert b"sesame" == first.seat.vault.unsealed(name, login.sealed, login.key_id)
+        assert b"sesame" == first.seat.vault.unsealed(
+            sealed_name(login.host), login.sealed, login.key_id
+        )
         assert {first.keys.id} == view.secrets_keys[sealed.key_id].sealed_for.keys()

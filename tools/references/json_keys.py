@@ -7,7 +7,6 @@ from attrs import frozen
 
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli import (
-    client_credentials,
     clients,
     cluster,
     config_and_secret,
@@ -24,6 +23,7 @@ from meshswarm.cli import (
     volume_move,
     why,
 )
+from meshswarm.cli.client_credentials import credential_row
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.doctor.finding import Level
 from meshswarm.cli.image.rows import image_row
@@ -32,8 +32,6 @@ from meshswarm.cli.registry.rows import login_row
 from meshswarm.cli.stack_changes import Change
 from meshswarm.cli.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.control.why import Exit, SlotReport, WhyReport
-from meshswarm.model.access import AccessRole
-from meshswarm.model.credential import CredentialKind
 from meshswarm.model.job import Concurrency, MissedFires, RunPhase, Trigger
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, UpdateOrder
@@ -43,6 +41,7 @@ from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
 from tools.references import (
+    access_keys,
     disk_keys,
     entry_keys,
     image_keys,
@@ -265,42 +264,9 @@ SECTIONS = (
             "error": "What is wrong with the file; the values above are then `null`",
         },
     ),
-    Section(
-        "Clients",
-        "`client ls`",
-        keys_of(clients.client_row),
-        {
-            "age": "The time since then, in words",
-            "public_key": "Its public key",
-            "role": one_of(AccessRole),
-            "stacks": "The only stacks that it may change; empty for all",
-        },
-    ),
-    Section(
-        "Credentials",
-        "`client credentials`",
-        keys_of(client_credentials.credential_row),
-        {
-            "age": "The time since it was created, in words",
-            "client": "The client that it logs in",
-            "expires_at": "When it ends; `null` if it does not",
-            "expires_in": "The time until then, in words",
-            "kind": one_of(CredentialKind),
-        },
-    ),
-    Section(
-        "Join tokens",
-        "`cluster token ls`",
-        keys_of(join_tokens.token_row),
-        {
-            "age": "The time since it was created, in words",
-            "created_at_ms": "When it was created, in milliseconds",
-            "expires_at_ms": "When it ends, in milliseconds",
-            "expires_in": "The time until then, in words",
-            "role": one_of(NodeRole),
-            "uses_left": "How many more hosts may join with it; `null` without a limit",
-        },
-    ),
+    Section("Clients", "`client ls`", keys_of(clients.client_row), access_keys.CLIENT),
+    Section("Credentials", "`client credentials`", keys_of(credential_row), access_keys.CREDENTIAL),
+    Section("Join tokens", "`cluster token ls`", keys_of(join_tokens.token_row), access_keys.TOKEN),
     Section(
         "Jobs",
         "`job ls` and `job inspect`, which also has `spec` and `runs`",

@@ -1,0 +1,29 @@
+"""The meanings of the JSON keys of clients, their credentials, and join tokens."""
+
+from meshswarm.model.access import AccessRole
+from meshswarm.model.credential import CredentialKind
+from meshswarm.model.node import NodeRole
+
+CLIENT = {
+    "age": "The time since then, in words",
+    "public_key": "Its public key",
+    "role": ", ".join(f"`{one.value}`" for one in AccessRole),
+    "stacks": "The only stacks that it may change; empty for all",
+}
+
+CREDENTIAL = {
+    "age": "The time since it was created, in words",
+    "client": "The client that it logs in",
+    "expires_at": "When it ends; `null` if it does not",
+    "expires_in": "The time until then, in words",
+    "kind": ", ".join(f"`{one.value}`" for one in CredentialKind),
+}
+
+TOKEN = {
+    "age": "The time since it was created, in words",
+    "created_at_ms": "When it was created, in milliseconds",
+    "expires_at_ms": "When it ends, in milliseconds",
+    "expires_in": "The time until then, in words",
+    "role": ", ".join(f"`{one.value}`" for one in NodeRole),
+    "uses_left": "How many more hosts may join with it; `null` without a limit",
+}
