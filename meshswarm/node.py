@@ -18,6 +18,7 @@ from meshswarm.agent.agent import Agent
 from meshswarm.api.backend import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.cluster import unlocking_clients
+from meshswarm.cluster.alerts.notifier import Notifier
 from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
 from meshswarm.cluster.data_protection import wrapping_for
@@ -169,6 +170,7 @@ async def _serve(
                     ("certificates", certificates),
                     ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
                     ("backups", manager and BackupRunner(manager, agent.reach)),
+                    ("alerts", manager and Notifier(manager, identity_of(settings).cluster_name)),
                     ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),

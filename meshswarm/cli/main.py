@@ -62,6 +62,7 @@ COMMANDS = {
     "network": "meshswarm.cli.network:app",
     "volume": "meshswarm.cli.volume:app",
     "entry": "meshswarm.cli.entry.commands:app",
+    "alert": "meshswarm.cli.alert.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }
 

@@ -39,12 +39,12 @@ def is_stable(view: View, service: Service, slot: Slot, task: Task, now_ms: int)
     policy = policy_of(view, service)
     watched_ms = round(1_000 * max(policy.monitor_s, policy.min_healthy_s or 0))
     if task.attempt:
-        longest_ms = max((_ran_ms(dead) for dead in slot.dead), default=0)
+        longest_ms = max((ran_ms(dead) for dead in slot.dead), default=0)
         watched_ms = max(watched_ms, min(2 * longest_ms, LONGEST_WATCH_MS))
     return now_ms - began_ms(task, now_ms) >= watched_ms
 
 
-def _ran_ms(task: Task) -> int:
+def ran_ms(task: Task) -> int:
     """Return how long the task ran, by its agent's clock."""
     status = task.status
     is_known = status.started_at_ms is not None and status.state is not TaskState.LOST

@@ -7,6 +7,7 @@ time of its next fire.
 
 from itertools import islice
 
+from meshswarm.control.alerts.conditions import last_result
 from meshswarm.control.pass_state import PassState
 from meshswarm.cron import BadSchedule, fires_after
 from meshswarm.ids import JobId
@@ -195,8 +196,9 @@ def _still_stops(view: View, run: Run) -> bool:
 
 def _forget_runs(whatif: PassState, job_id: JobId) -> None:
     """Forget the oldest ended runs, except for as many complete and failed ones as the job
-    keeps."""
+    keeps. Alerts need the last result, so that stays too while they have a receiver."""
     view, spec = whatif.view, whatif.view.jobs[job_id].spec
+    needed = last_result(view, view.jobs[job_id]) if view.alert_receivers else None
     over = [run for run in view.runs_of(job_id) if run.phase.is_over]
     for phase, kept in (
         (RunPhase.COMPLETE, spec.keep_complete),
@@ -204,5 +206,5 @@ def _forget_runs(whatif: PassState, job_id: JobId) -> None:
     ):
         runs = [run for run in over if run.phase is phase]
         for run in runs[: max(0, len(runs) - kept)]:
-            if not _still_stops(view, run) and not _is_waited_for(view, run):
+            if run is not needed and not _still_stops(view, run) and not _is_waited_for(view, run):
                 whatif.do(ForgetRun(service_id=run.service_id))

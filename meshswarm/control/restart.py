@@ -88,7 +88,7 @@ def successor(
         revision=latest.revision,
         attempt=attempt,
         not_before_ms=now_ms + delay_ms if delay_ms else 0,
-        message=f"waits {delay_ms / 1_000:g} s: the last task {_end(latest)}" if delay_ms else "",
+        message=f"waits {delay_ms / 1_000:g} s: the last task {end_of(latest)}" if delay_ms else "",
     )
 
 
@@ -106,7 +106,7 @@ def stays_down(slot: Slot, policy: RestartPolicy, current_revision: int) -> str 
         return None
     state = latest.status.state
     if is_once:
-        return f"it {_end(latest)}, and its restart condition is none"
+        return f"it {end_of(latest)}, and its restart condition is none"
     if was_lost(latest):
         return None
     if policy.condition is RestartCondition.ON_FAILURE and state is TaskState.COMPLETE:
@@ -115,7 +115,7 @@ def stays_down(slot: Slot, policy: RestartPolicy, current_revision: int) -> str 
         return None
     limit = min(policy.max_attempts, ATTEMPTS_KEPT - 1)
     if limit and _count_failures(slot, latest, policy) > limit:
-        return f"it {_end(latest)}, and was restarted {limit} times, its limit"
+        return f"it {end_of(latest)}, and was restarted {limit} times, its limit"
     return None
 
 
@@ -192,7 +192,7 @@ def _ran_ms(task: Task) -> int:
     return 0 if started is None else max(0, task.status.since_ms - started)
 
 
-def _end(task: Task) -> str:
+def end_of(task: Task) -> str:
     """Return how the task ended, as the end of a sentence."""
     status = task.status
     if status.reason is Reason.FENCED:

@@ -10,8 +10,8 @@ from attrs import frozen
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.access import AccessRole
-from meshswarm.store import command_phrases as say
 from meshswarm.store import (
+    alert_commands,
     commands,
     credential_commands,
     docker_commands,
@@ -27,8 +27,10 @@ from meshswarm.store import (
     transfer_commands,
     volume_commands,
 )
+from meshswarm.store import command_phrases as say
 from meshswarm.store.handlers import (
     agents,
+    alerts,
     configs,
     credentials,
     docker_objects,
@@ -182,7 +184,19 @@ REGISTRY: Mapping[type, Row] = {
         docker_objects.remove_network, "remove network {name}", needs=DEPLOY
     ),
     docker_commands.ReleaseFile: Row(files.release_file, "remove {kind} {name}", needs=DEPLOY),
+    alert_commands.PutReceiver: Row(
+        alerts.put_receiver, lambda c, _: f"put alert receiver {c.receiver.name}"
+    ),
+    alert_commands.RemoveReceiver: Row(alerts.remove_receiver, "remove alert receiver {name}"),
+    alert_commands.CheckReceiver: Row(alerts.check_receiver, "test alert receiver {name}"),
     # Managers
+    alert_commands.ChangeAlerts: Row(
+        alerts.change_alerts, lambda c, _: f"alerts: {len(c.put)} firing, {len(c.ended)} over"
+    ),
+    alert_commands.RecordDelivery: Row(
+        alerts.record_delivery,
+        lambda c, _: f"{c.name} {'did not get' if c.error else 'got'} notification {c.id}",
+    ),
     entry_commands.PutAcmeAccount: Row(entry.put_account, "store the key of the ACME account"),
     entry_commands.PutCertificate: Row(
         entry.put_certificate, lambda c, _: f"put certificate {c.certificate.name}"

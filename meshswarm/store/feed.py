@@ -13,6 +13,7 @@ from immutables import Map
 from meshswarm import codec
 from meshswarm.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
+from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -70,6 +71,9 @@ class Delta:
     images: tuple[Image, ...] = ()
     posted_services: tuple[PostedService, ...] = ()
     declared_networks: tuple[DeclaredNetwork, ...] = ()
+    alert_receivers: tuple[Receiver, ...] = ()
+    alerts: tuple[Alert, ...] = ()
+    notifications: tuple[Notification, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -1,5 +1,6 @@
 """Unite the commands that are defined in the modules of their topics."""
 
+from meshswarm.store.alert_commands import AlertCommand
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
@@ -52,4 +53,5 @@ TopicCommand = (
     | EntryCommand
     | ImageCommand
     | DockerCommand
+    | AlertCommand
 )

@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 from immutables import Map
 
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
+from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -69,6 +70,9 @@ class Table(Enum):
     VOLUME_TRANSFERS = "volume_transfers"
     POSTED_SERVICES = "posted_services"
     DECLARED_NETWORKS = "declared_networks"
+    ALERT_RECEIVERS = "alert_receivers"
+    ALERTS = "alerts"
+    NOTIFICATIONS = "notifications"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -136,6 +140,9 @@ class View:
     """By digest."""
     posted_services: Map[ServiceId, PostedService] = Map()
     declared_networks: Map[str, DeclaredNetwork] = Map()
+    alert_receivers: Map[str, Receiver] = Map()
+    alerts: Map[str, Alert] = Map()
+    notifications: Map[str, Notification] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -282,6 +289,9 @@ PlainRow = (
     | VolumeTransfer
     | PostedService
     | DeclaredNetwork
+    | Receiver
+    | Alert
+    | Notification
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -327,6 +337,9 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.POSTED_SERVICES: PlainTable(PostedService, attrgetter("service_id")),
     Table.DECLARED_NETWORKS: PlainTable(DeclaredNetwork, attrgetter("use.name")),
     Table.DOCKER_SWARMS: PlainTable(DockerSwarm, attrgetter("name")),
+    Table.ALERT_RECEIVERS: PlainTable(Receiver, attrgetter("name")),
+    Table.ALERTS: PlainTable(Alert, attrgetter("key")),
+    Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 

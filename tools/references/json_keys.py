@@ -42,6 +42,7 @@ from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
 from tools.references import (
     access_keys,
+    alert_keys,
     disk_keys,
     entry_keys,
     image_keys,
@@ -450,8 +451,7 @@ SECTIONS = (
             "services": f"Effect on each service: {_listed(fields_of(ServiceForecast))}",
         },
     ),
-    *(Section(*one) for one in entry_keys.SECTIONS),
-    *(Section(*one) for one in volume_backup_keys.SECTIONS),
+    *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `deploy --detach` and `service rm`",

@@ -17,12 +17,13 @@ from meshswarm.compose import assembly, convert, dependencies, ports, project_fi
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
-from meshswarm.model import addresses, node, registry
+from meshswarm.model import addresses, alert, node, registry
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,
+    alerts,
     configs,
     credentials,
     entry,
@@ -127,6 +128,13 @@ LIMITS = {
         Limit("Logins", _number(registries.MAX_LOGINS), "Further ones are refused"),
         Limit("Bytes of a login", _number(registries.MAX_LOGIN_BYTES), "The login is refused"),
         Limit("Time to resolve a tag", f"{registry.ASK_S:g} s", "The deploy warns and goes on"),
+    ),
+    "Alerts": (
+        Limit("Receivers", _number(alerts.MAX_RECEIVERS), REFUSED),
+        Limit("A receiver's URL or command, encrypted", _size(alerts.MAX_TARGET_BYTES), REFUSED),
+        Limit("Time for one delivery", f"{alert.DELIVERY_S:g} s", "It is tried again"),
+        Limit("Alerts in one message", _number(alerts.MAX_CHANGES), "The others are counted"),
+        Limit("Characters of an alert's message", _number(alerts.MAX_TEXT), "The rest is cut"),
     ),
     "The HTTP entry": (
         Limit("Certificates", _number(entry.MAX_CERTIFICATES), "Further ones are not ordered"),

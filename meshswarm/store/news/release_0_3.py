@@ -2,6 +2,14 @@
 
 from typing import get_args
 
+from meshswarm.model.alert import (
+    Alert,
+    AlertChange,
+    AlertKind,
+    Notification,
+    Receiver,
+    ReceiverKind,
+)
 from meshswarm.model.credential import Credential, CredentialKind
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm, ShownToken
@@ -14,6 +22,7 @@ from meshswarm.model.task import Reason
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.alert_commands import AlertCommand
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
@@ -54,6 +63,11 @@ NEWS |= News(
     members={Reason: frozenset({"VOLUME_TRANSFER"})},
     tables=frozenset({Table.VOLUME_TRANSFERS}),
 )
+NEWS |= News(
+    classes=frozenset({Alert, AlertChange, AlertKind, Notification, Receiver, ReceiverKind}),
+    tables=frozenset({Table.ALERT_RECEIVERS, Table.ALERTS, Table.NOTIFICATIONS}),
+)
+NEWS |= News(classes=frozenset(get_args(AlertCommand)))
 NEWS |= News(
     classes=frozenset({BackupSpec}),
     attributes={ServiceSpec: frozenset({"backup"})},

@@ -1,0 +1,1 @@
+"""`meshswarm alert`: receivers of alerts, and what fires now."""

@@ -1,0 +1,1 @@
+"""Store alerts and deliver their notifications. `control.alerts` decides which alerts fire."""

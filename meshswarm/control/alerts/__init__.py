@@ -1,0 +1,1 @@
+"""Decide which alerts fire. `cluster.alerts` stores and delivers them."""

@@ -1,0 +1,123 @@
+"""Define alerts, their receivers, and the notifications that wait for delivery."""
+
+import re
+from enum import Enum
+
+from attrs import field, frozen
+
+from meshswarm.ids import Version
+
+SEALED_RECEIVER = "alert receiver "
+"""With a receiver's name appended, the name to which its encrypted target is bound."""
+
+RECEIVER_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}")
+
+DELIVERY_S = 20.0
+"""How long a webhook or command may take for one notification."""
+
+
+class AlertKind(Enum):
+    """The kinds of trouble. Causes come before their usual effects."""
+
+    NODE_LOST = "node_lost"
+    DISK_LOW = "disk_low"
+    ROLLOUT_FAILED = "rollout_failed"
+    CRASH_LOOP = "crash_loop"
+    JOB_FAILED = "job_failed"
+
+
+_RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
+
+
+class ReceiverKind(Enum):
+    """How a receiver gets its notifications."""
+
+    WEBHOOK = "webhook"
+    COMMAND = "command"
+
+
+def alert_key(kind: AlertKind, subject: str) -> str:
+    """Return the key of the alert of this kind about a node, service or job."""
+    return f"{kind.value}/{subject}"
+
+
+@frozen(kw_only=True)
+class Alert:
+    """One trouble of one node, service or job. The leader writes these rows."""
+
+    kind: AlertKind
+    subject: str
+    """The name of the node, service or job."""
+    message: str
+    since_ms: int
+    occurrence: str = ""
+    """If this changes, the trouble has happened again, and receivers get another notification."""
+    cause: str = ""
+    """The key of the alert that explains this one. Receivers get only alerts without a cause."""
+    held_until_ms: int = 0
+    """After the cause has ended, the log time from which this alert counts by itself."""
+    version: Version = Version(0)
+
+    @property
+    def key(self) -> str:
+        """Return `KIND/SUBJECT`."""
+        return alert_key(self.kind, self.subject)
+
+    @property
+    def order(self) -> tuple[int, str]:
+        """Return the sort key by which alerts are shown."""
+        return _RANKS[self.kind], self.subject
+
+
+@frozen(kw_only=True)
+class Receiver:
+    """A webhook or command that gets notifications. Admins write it, the leader the test result."""
+
+    name: str
+    kind: ReceiverKind
+    shown: str
+    """The part of the target that listings show: the webhook's host, or the command's program."""
+    sealed: bytes = field(repr=False)
+    """The URL, or the words of the command with NUL between them, encrypted like a secret."""
+    digest: bytes = field(repr=False)
+    key_id: str
+    updated_at_ms: int = 0
+    quiet_until_ms: int = 0
+    """No new notification is due before this log time."""
+    delivered_at_ms: int = 0
+    test_id: str = ""
+    """The latest test that a user asked for."""
+    tested_id: str = ""
+    """The latest test that the leader carried out."""
+    test_error: str = ""
+    version: Version = Version(0)
+
+
+@frozen(kw_only=True)
+class AlertChange:
+    """The start or the end of an alert."""
+
+    alert: Alert
+    at_ms: int
+    is_over: bool = False
+
+
+@frozen(kw_only=True)
+class Notification:
+    """One message that a receiver has not accepted yet."""
+
+    id: str
+    """Stays the same in all attempts. A notification that takes in more changes gets a new id."""
+    receiver: str
+    number: int
+    """The position in the receiver's queue. Only the lowest number is attempted."""
+    changes: tuple[AlertChange, ...] = ()
+    more_firing: int = 0
+    more_over: int = 0
+    """How many further starts and ends of alerts did not fit into `changes`."""
+    created_at_ms: int
+    not_before_ms: int
+    attempts: int = 0
+    error: str = ""
+    """Why the last attempt failed."""
+    version: Version = Version(0)

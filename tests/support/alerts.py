@@ -1,0 +1,68 @@
+"""Receivers of alerts, and a webhook on loopback."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from ssl import SSLContext
+from typing import Any
+
+from attrs import evolve
+from immutables import Map
+
+from meshswarm.model.alert import Receiver, ReceiverKind
+from meshswarm.model.file import SecretsKey
+from meshswarm.store.alert_commands import PutReceiver
+from meshswarm.store.view import View
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+BUSY = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"
+
+
+def receiver(name: str, target: bytes = b"url") -> PutReceiver:
+    row = Receiver(
+        name=name, kind=ReceiverKind.WEBHOOK, shown="host", sealed=b"x", digest=target, key_id="k"
+    )
+    return PutReceiver(receiver=row)
+
+
+def with_key(view: View) -> View:
+    """The view with the key that `receiver` names."""
+    return evolve(view, secrets_keys=Map(k=SecretsKey(id="k", sealed_for={}, created_at_ms=0)))
+
+
+class Hook:
+    """Notes each request, and gives `answer`; with None it stays silent."""
+
+    def __init__(self) -> None:
+        self.url = ""
+        self.answer: bytes | None = OK
+        self.heads: list[str] = []
+        self.bodies: list[Any] = []
+        self.writers: list[asyncio.StreamWriter] = []
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.writers.append(writer)
+        with suppress(asyncio.IncompleteReadError, ConnectionError):  # the sender gave up
+            head = (await reader.readuntil(b"\r\n\r\n")).decode()
+            size = int(head.partition("Content-Length: ")[2].split()[0])
+            self.bodies.append(json.loads(await reader.readexactly(size)))
+            self.heads.append(head)
+            if self.answer is not None:
+                writer.write(self.answer)
+                writer.close()
+
+
+@asynccontextmanager
+async def webhook(tls: SSLContext | None = None) -> AsyncIterator[Hook]:
+    """A webhook whose path is the secret `sesame`."""
+    hook = Hook()
+    server = await asyncio.start_server(hook.serve, "127.0.0.1", 0, ssl=tls)
+    hook.url = f"http{'s' if tls else ''}://127.0.0.1:{server.sockets[0].getsockname()[1]}/sesame"
+    try:
+        yield hook
+    finally:
+        server.close()
+        for writer in hook.writers:
+            writer.transport.abort()
+        await asyncio.sleep(0)

@@ -1,0 +1,36 @@
+"""The meanings of the JSON keys of `alert ls` and `alert status`."""
+
+from meshswarm.cli.alert import rows
+from meshswarm.model.alert import AlertKind
+from tools.references.source import keys_of
+
+_KINDS = ", ".join(f"`{kind.value}`" for kind in AlertKind)
+
+SECTIONS = (
+    (
+        "Receiver of alerts",
+        "`alert ls`",
+        keys_of(rows.receiver_row),
+        {
+            "kind": "`webhook` or `command`",
+            "target": "The webhook's scheme and host, or the command's program",
+            "delivered_at": "When it last accepted a message",
+            "waiting": "Number of messages that it has not accepted yet",
+            "error": "Why the first of these messages could not be delivered",
+        },
+    ),
+    (
+        "Alert",
+        "`alert status`",
+        keys_of(rows.alert_row),
+        {
+            "name": "`KIND/SUBJECT`",
+            "kind": f"{_KINDS}, or `undelivered` for messages that a receiver has not accepted",
+            "subject": "Name of the node, service, job or receiver",
+            "state": "`firing`, `silenced` if another alert explains it, or `retrying`",
+            "since": "When it began",
+            "cause": "Name of the alert that explains it",
+            "message": "What is wrong, as a sentence",
+        },
+    ),
+)
