@@ -10,6 +10,7 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import routes as dashboard
 from meshswarm.api.docker import routes as docker
 from meshswarm.api.exchange import refusal
+from meshswarm.api.metrics import routes as metrics
 from meshswarm.errors import MeshswarmError
 
 
@@ -18,6 +19,7 @@ def make_app(backend: Backend) -> Starlette:
     app = Starlette(
         routes=[
             *health.ROUTES,
+            *metrics.ROUTES,
             *login.ROUTES,
             *dashboard.ROUTES,
             *docker.ROUTES,

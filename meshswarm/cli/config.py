@@ -85,6 +85,7 @@ class Example(Enum):
     SETTINGS = "node.toml"
     UNIT = "meshswarm.service"
     STACK = "compose.yml"
+    BOARD = "grafana.json"
 
 
 @app.command("example")
@@ -94,7 +95,8 @@ def example(
         typer.Argument(
             metavar="[FILE]",
             help="The file to print: node.toml explains all settings of a node, meshswarm.service "
-            "is a systemd unit, and compose.yml is the Compose file of the demo.",
+            "is a systemd unit, compose.yml is the Compose file of the demo, and grafana.json is a "
+            "dashboard for the metrics.",
         ),
     ] = Example.SETTINGS,
 ) -> None:

@@ -15,12 +15,13 @@ from meshswarm.cli.output import Column, Listing, Row
 from meshswarm.cli.overlay_status import Overlay
 from meshswarm.cli.voting_notes import Votes
 from meshswarm.control.filters import addresses_of
+from meshswarm.control.replica_counts import replicas_of
 from meshswarm.control.slots import slots_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase
-from meshswarm.model.service import Revision, Service, ServiceSpec
+from meshswarm.model.service import Revision, Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
 from meshswarm.reports.wording import instant as instant
@@ -86,28 +87,19 @@ def _completed_slots(tasks: Sequence[Task]) -> int:
 
 
 def service_row(view: View, service: Service) -> Row:
-    """Return the row of a service with its counts. The desired number of a global service is that
-    of its live tasks.
-
-    A task whose node is down does not count as running: nobody knows whether it does.
-    """
+    """Return the row of a service with its counts."""
     spec, run = service.spec, view.runs.get(service.id)
     tasks = view.tasks_of(service.id)
-    live = [task for task in tasks if task.is_live]
+    replicas = replicas_of(view, service, tasks)
     rollout = view.rollouts.get(service.id)
-    running = [
-        task
-        for task in live
-        if task.status.state is TaskState.RUNNING and _node_state(view, task) is not NodeState.DOWN
-    ]
     return {
         "name": spec.name,
         "stack": spec.stack,
         "labels": dict(spec.labels),
         "mode": spec.mode.value,
-        "desired": _desired(spec, run, len(live)),
-        "running": len(running),
-        "healthy": sum(task.is_healthy for task in running),
+        "desired": replicas.desired,
+        "running": replicas.running,
+        "healthy": replicas.healthy,
         "id": service.id,
         "revision": service.revision,
         "rollout_phase": rollout.phase.value if rollout else None,
@@ -122,12 +114,6 @@ def service_row(view: View, service: Service) -> Row:
         "created_at": instant(service.created_at_ms),
         "updated_at": instant(service.updated_at_ms),
     }
-
-
-def _desired(spec: ServiceSpec, run: Run | None, live: int) -> int:
-    if not spec.mode.is_global:
-        return spec.replicas
-    return live if run is None else live + run.completed + run.failed
 
 
 def service_document(view: View, service: Service) -> Row:

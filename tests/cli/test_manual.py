@@ -209,4 +209,4 @@ def test_the_wheel_holds_every_page_and_example(tmp_path: Path) -> None:
     names = zipfile.ZipFile(wheel).namelist()
     assert [] == [topic for topic in PAGES if f"meshswarm/docs/{topic}.md" not in names]
     examples = {Path(name).name for name in names if name.startswith("meshswarm/examples/")}
-    assert {"node.toml", "meshswarm.service", "compose.yml"} <= examples
+    assert {"node.toml", "meshswarm.service", "compose.yml", "grafana.json"} <= examples

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshswarm.compose import reference as compose
-from tools.references import commands, json_keys, limits, settings
+from tools.references import commands, json_keys, limits, metrics, settings
 
 DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"
 
@@ -16,6 +16,7 @@ GENERATED: dict[Path, Callable[[], str]] = {
     DOCS / "compose.md": compose.markdown,
     DOCS / "json.md": json_keys.markdown,
     DOCS / "limits.md": limits.markdown,
+    DOCS / "metrics.md": metrics.markdown,
     DOCS / "settings.md": settings.markdown,
 }
 

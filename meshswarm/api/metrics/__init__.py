@@ -1,0 +1,1 @@
+"""Serve Prometheus: the metrics of a manager and its cluster, and the discovery of targets."""

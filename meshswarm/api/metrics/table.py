@@ -1,0 +1,225 @@
+"""List all metrics. The manual's reference is made of this table.
+
+Labels name nodes, services, jobs and receivers, or have a fixed set of values. No label names a
+task, a run or a revision, so the number of series does not grow with time or with replicas.
+No name or label is ever renamed or removed.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
+from meshswarm.api.metrics.metric import Each, Metric, Samples
+from meshswarm.control.alerts.conditions import has_failed, is_failed
+from meshswarm.control.loads import Load
+from meshswarm.control.mass_outage import tell_mass_outage
+from meshswarm.model.alert import Notification
+from meshswarm.model.entry import Certificate
+from meshswarm.model.job import Run, RunPhase
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.rollout import Rollout
+from meshswarm.model.task import TaskState
+from meshswarm.store.alert_rows import queue_of
+
+
+def _seconds(ms: float | None) -> float | None:
+    return None if ms is None else ms / 1_000
+
+
+def _service_labels(one: ServiceFacts) -> tuple[str, str]:
+    return one.row.spec.name, one.row.spec.stack or ""
+
+
+def _rollouts(facts: Facts) -> Iterable[tuple[ServiceFacts, Rollout]]:
+    return ((one, one.rollout) for one in facts.services if one.rollout)
+
+
+def _queues(facts: Facts) -> Iterable[tuple[str, list[Notification]]]:
+    return ((name, queue_of(facts.view, name)) for name in sorted(facts.view.alert_receivers))
+
+
+def _nodes_by_state(facts: Facts) -> Samples:
+    states = [node.state for node in facts.view.nodes.values()]
+    return (((state.value,), states.count(state)) for state in NodeState)
+
+
+def _last_success_s(job: JobFacts) -> float | None:
+    ends = [run.ended_at_ms or 0 for run in job.runs if run.phase is RunPhase.COMPLETE]
+    return _seconds(max(ends, default=None))
+
+
+def _duration_s(run: Run | None) -> float | None:
+    return _seconds(run.ended_at_ms - run.started_at_ms) if run and run.ended_at_ms else None
+
+
+def _counted(name: str, text: str, label: str, counts: Callable[[Facts], Any]) -> Metric:
+    return Metric(name, text, (label,), lambda f: (((k,), n) for k, n in counts(f).items()))
+
+
+_cluster = Each[Facts]((), lambda facts: (facts,), lambda _: ())
+_own = Each[Any]((), lambda facts: (facts.status,), lambda _: ())
+_timed = Each[Any]((), lambda facts: (facts.status["metrics"],), lambda _: ())
+_peer = Each[Any](("peer",), lambda facts: facts.status["peers"], lambda one: (one["name"],))
+_node = Each[tuple[Node, Load]](("node",), lambda facts: facts.nodes, lambda one: (one[0].name,))
+_service = Each[ServiceFacts](("service", "stack"), lambda facts: facts.services, _service_labels)
+_rollout = Each[tuple[ServiceFacts, Rollout]](
+    ("service", "stack"), _rollouts, lambda one: _service_labels(one[0])
+)
+_job = Each[JobFacts](
+    ("job_name", "stack"),  # Prometheus takes the label `job` for itself
+    lambda facts: facts.jobs,
+    lambda one: (one.row.spec.name, one.row.spec.stack or ""),
+)
+_receiver = Each[tuple[str, list[Notification]]](("receiver",), _queues, lambda one: (one[0],))
+_certificate = Each[Certificate](
+    ("name",),
+    lambda facts: sorted(facts.view.certificates.values(), key=lambda one: one.name),
+    lambda one: (one.name,),
+)
+
+# fmt: off
+OF_MANAGER = {
+    "Manager": (
+        _cluster.info(
+            "manager_info", "The manager that answers.",
+            cluster=lambda f: f.cluster,
+            node=lambda f: f.status["name"],
+            version=lambda f: f.status["version"],
+        ),
+        _own("manager_fit", "1 if the manager's disk works, so that it could lead.",
+             lambda s: not s["unfit_because"]),
+        _own("manager_sessions", "Agents that the manager serves.", lambda s: s["sessions"]),
+        _own("manager_unreachable_peers", "Other managers to which it has no connection.",
+             lambda s: len(s["unreached"])),
+        _timed("loop_lag_p99_seconds", "Delay of the event loop: 99th percentile of 1,000 ticks.",
+               lambda m: _seconds(m["loop_lag_p99_ms"])),
+        _own("mesh_received_messages_total", "Messages that the node has received.",
+             lambda s: s["mesh"]["messages_in"]),
+        _own("mesh_sent_messages_total", "Messages that the node has sent.",
+             lambda s: s["mesh"]["messages_out"]),
+        _counted("mesh_dropped_messages_total", "Messages that the node has dropped.",
+                 "cause", lambda f: f.status["metrics"]["dropped"]),
+    ),
+    "Consensus": (
+        _own("raft_has_leader", "1 if the manager knows a leader.", lambda s: bool(s["leader"])),
+        _own("raft_is_leader", "1 if the manager leads.", lambda s: s["leader_id"] == s["id"]),
+        _own("raft_voters", "Managers that vote.", lambda s: len(s["voters"])),
+        _own("raft_term", "The present term.", lambda s: s["term"]),
+        _own("raft_commit_index", "The last log entry known to be committed.",
+             lambda s: s["commit_index"]),
+        _own("raft_applied_index", "The last log entry in the manager's state.",
+             lambda s: s["applied_index"]),
+        _timed("raft_elections_total", "Elections in which the manager was a candidate.",
+               lambda m: m["elections"]),
+        _timed("raft_leader_changes_total", "Changes of the leader that the manager has seen.",
+               lambda m: m["leader_changes"]),
+        _peer("raft_peer_lag_entries", "Log entries that a manager lacks. Only the leader has it.",
+              lambda p: p["lag"]),
+        _timed("raft_commit_p50_seconds", "Time from proposal to effect: median of the last 1,000.",
+               lambda m: _seconds(m["commit_p50_ms"])),
+        _timed("raft_commit_p99_seconds", "Time from proposal to effect: 99th percentile.",
+               lambda m: _seconds(m["commit_p99_ms"])),
+        _timed("journal_fsync_p50_seconds", "Time to flush the log: median of the last 1,000.",
+               lambda m: _seconds(m["fsync_p50_ms"])),
+        _timed("journal_fsync_p99_seconds", "Time to flush the log: 99th percentile.",
+               lambda m: _seconds(m["fsync_p99_ms"])),
+        _timed("journal_size_bytes", "Size of the log on disk.", lambda m: m["journal_bytes"]),
+        _timed("journal_free_bytes", "Free space on the log's disk.", lambda m: m["free_bytes"]),
+    ),
+}
+"""The metrics in which managers differ. They cost the same in a cluster of any size."""
+
+OF_CLUSTER = {
+    "Cluster": (
+        Metric("nodes", "Nodes in each state.", ("state",), _nodes_by_state),
+        _cluster("stacks", "Stacks.", lambda f: len(f.view.stacks)),
+        _cluster("services", "Services, without the runs of jobs.", lambda f: len(f.services)),
+        _cluster("jobs", "Jobs, with the scheduled backups of volumes.", lambda f: len(f.jobs)),
+        _counted("tasks", "Tasks in each state, with the ended ones that are kept as history.",
+                 "state", lambda f: {state.label: f.task_states[state] for state in TaskState}),
+        _cluster("tasks_unplaced", "Tasks that wait for a suitable node.",
+                 lambda f: sum(map(len, f.view.unplaced.values()))),
+        _cluster("mass_outage", "1 while the mass-outage guard keeps the tasks of silent nodes.",
+                 lambda f: bool(tell_mass_outage(f.view))),
+        _certificate("certificate_expiry_timestamp_seconds", "When an HTTPS certificate expires.",
+                     lambda c: _seconds(c.issued.not_after_ms) if c.issued else None),
+    ),
+    "Nodes": (
+        _node.info(
+            "node_info", "A node with its role, state, availability and release.",
+            role=lambda n: n[0].role.value,
+            state=lambda n: n[0].state.value,
+            availability=lambda n: n[0].availability.value,
+            version=lambda n: n[0].description.meshswarm_version,
+        ),
+        _node("node_ready", "1 if the node's state is ready.",
+              lambda n: n[0].state is NodeState.READY),
+        _node("node_disk_low", "1 if the node is low on disk space.",
+              lambda n: bool(n[0].description.low_disk)),
+        _node("node_tasks", "The node's tasks that have not ended.", lambda n: n[1].tasks),
+        _node("node_cpu_cores", "Processors that the node offers.",
+              lambda n: n[0].description.resources.nano_cpus / 1e9),
+        _node("node_cpu_reserved_cores", "Processors that its tasks reserve.",
+              lambda n: n[1].nano_cpus / 1e9),
+        _node("node_memory_bytes", "Memory that the node offers.",
+              lambda n: n[0].description.resources.memory_bytes),
+        _node("node_memory_reserved_bytes", "Memory that its tasks reserve.",
+              lambda n: n[1].memory_bytes),
+    ),
+    "Services": (
+        _service.info("service_info", "A service with its mode.",
+                      mode=lambda s: s.row.spec.mode.value),
+        _service("service_replicas_desired", "Tasks that the service should have.",
+                 lambda s: s.replicas.desired),
+        _service("service_replicas_running", "Tasks that run, on nodes that are not down.",
+                 lambda s: s.replicas.running),
+        _service("service_replicas_healthy", "Running tasks without a failing or pending check.",
+                 lambda s: s.replicas.healthy),
+        _service("service_replicas_waiting", "Tasks that should run and have not started yet.",
+                 lambda s: s.waiting),
+        _service("service_recent_restarts", "Restarts in a row that led to the present tasks.",
+                 lambda s: s.restarts),
+        _service("service_revision", "Number of the current revision.", lambda s: s.row.revision),
+        _service("service_run_failed", "For a service in a job's mode: 1 if its run has failed.",
+                 lambda s: has_failed(s.run) if s.run else None),
+    ),
+    "Rollouts": (
+        _rollout.info("rollout_info", "The last rollout of a service, with its phase.",
+                      phase=lambda r: r[1].phase.value),
+        _rollout("rollout_failed", "1 if the last rollout was paused or reversed for failures.",
+                 lambda r: is_failed(r[1])),
+        _rollout("rollout_replicas_updated", "Slots with a healthy task of the rollout's revision.",
+                 lambda r: r[1].well),
+        _rollout("rollout_start_timestamp_seconds", "When the last rollout began.",
+                 lambda r: _seconds(r[1].started_at_ms)),
+    ),
+    "Jobs": (
+        _job("job_runs_total", "Runs that the job has started.", lambda j: j.row.runs),
+        _job("job_skipped_total", "Scheduled runs that were skipped.", lambda j: j.row.skipped),
+        _job("job_running", "Runs under way.",
+             lambda j: sum(not run.phase.is_over for run in j.runs)),
+        _job("job_paused", "1 if the job is paused.", lambda j: j.row.is_paused),
+        _job("job_failed", "1 if the last run with a result has failed.",
+             lambda j: j.result is not None and has_failed(j.result)),
+        _job("job_last_duration_seconds", "Duration of the last run with a result.",
+             lambda j: _duration_s(j.result)),
+        _job("job_last_success_timestamp_seconds", "When the last kept complete run ended.",
+             _last_success_s),
+        _job("job_next_run_timestamp_seconds", "When the schedule starts the next run.",
+             lambda j: None if j.row.is_paused else _seconds(j.row.next_fire_ms)),
+    ),
+    "Alerts": (
+        Metric("alert_firing", "An alert that fires. It is silenced if another one explains it.",
+               ("kind", "subject", "silenced"),
+               lambda f: (((a.kind.value, a.subject, str(bool(a.cause)).lower()), 1)
+                          for a in f.alerts)),
+        _receiver("notifications_waiting", "Messages that a receiver has not accepted yet.",
+                  lambda r: len(r[1])),
+        _receiver("notification_failed_attempts", "Failed attempts to deliver the first of them.",
+                  lambda r: r[1][0].attempts if r[1] else 0),
+    ),
+}
+"""The metrics that follow from the state. Managers with the same state report the same."""
+# fmt: on
+
+SECTIONS = OF_MANAGER | OF_CLUSTER

@@ -1,0 +1,202 @@
+"""List targets for Prometheus' HTTP service discovery. Pure.
+
+Roles, addresses and labels are those of Prometheus' `dockerswarm_sd_config`, so that its rules for
+relabelling keep working.
+"""
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
+
+from attrs import frozen
+
+from meshswarm.control.filters import addresses_of
+from meshswarm.ids import NodeId
+from meshswarm.model.network import NetworkUse, Port, Protocol
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.model.task import Task, TaskState
+from meshswarm.network.endpoints import endpoint_of
+from meshswarm.network.traffic_report import virtual_addresses
+from meshswarm.store.view import View
+
+Labels = dict[str, str]
+Target = tuple[str, int, Labels]
+"""A host, a port, and labels without `PREFIX`."""
+
+PREFIX = "__meta_dockerswarm_"
+STACK_LABEL = "com.docker.stack.namespace"
+
+_NOT_IN_NAMES = re.compile("[^a-zA-Z0-9_]")
+
+
+@frozen(kw_only=True)
+class Query:
+    """What Prometheus asks for."""
+
+    port: int = 80
+    """The port of targets that publish none."""
+    labels: tuple[str, ...] = ()
+    """`KEY` or `KEY=VALUE`. The service, or for nodes the node, must have all of them."""
+    leader: NodeId | None = None
+
+    def admits(self, labels: Mapping[str, str]) -> bool:
+        """Return whether an object with these labels is asked for."""
+        wanted = (one.partition("=") for one in self.labels)
+        return all(key in labels and (not sign or labels[key] == it) for key, sign, it in wanted)
+
+
+def group_of(target: Target) -> dict[str, object]:
+    """Return the target as an element of the discovery document."""
+    host, port, labels = target
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return {"targets": [address], "labels": {PREFIX + key: text for key, text in labels.items()}}
+
+
+def node_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield one target for each node with a known address."""
+    for node in view.sorted_nodes():
+        labels = _of_node(node) | {"node_engine_version": node.description.engine_version}
+        if node.role is NodeRole.MANAGER:
+            is_reached = node.state in (NodeState.READY, NodeState.UNSTABLE)
+            labels["node_manager_address"] = node.address
+            labels["node_manager_leader"] = str(node.id == query.leader).lower()
+            labels["node_manager_reachability"] = "reachable" if is_reached else "unreachable"
+        if labels["node_address"] and query.admits(node.labels):
+            yield labels["node_address"], query.port, labels
+
+
+def service_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield a target for each virtual address of a service and each of its published TCP ports."""
+    for service in _services(view, query):
+        spec, rollout = service.spec.task, view.rollouts.get(service.id)
+        labels = _of_service(service) | {
+            "service_task_container_hostname": str(spec.options.get("hostname", "")),
+            "service_task_container_image": spec.image or "",
+        }
+        if rollout is not None:
+            phase = rollout.phase.value
+            labels["service_updating_status"] = _UPDATE_STATES.get(phase, phase)
+        addresses = virtual_addresses(view, service)
+        for host, port, more in _in_networks(spec, addresses, query, "service_endpoint"):
+            yield host, port, labels | more
+
+
+def task_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield a target for each port of a task on its node, and for each of its addresses.
+
+    Unlike Swarm, this leaves out ended tasks, whose addresses other tasks may have by now.
+    """
+    of_node = cache(lambda node_id: _of_node(view.nodes[node_id]))
+    for service in _services(view, query):
+        common = _of_service(service)
+        for task in view.tasks_of(service.id):
+            has_node = task.node_id in view.nodes and not task.status.state.is_terminal
+            endpoint = endpoint_of(view, task) if has_node else None
+            if endpoint is None:
+                continue
+            spec = view.spec_of(task).task
+            labels = common | of_node(task.node_id) | _of_task(task, spec)
+            for inside, number in sorted(endpoint.host_ports.items()):
+                if inside.endswith("/tcp") and labels["node_address"]:
+                    mode = {"task_port_publish_mode": "host"}
+                    yield labels["node_address"], number, labels | mode
+            for host, port, more in _in_networks(spec, task.addresses, query, "task"):
+                yield host, port, labels | more
+
+
+ROLES: Mapping[str, Callable[[View, Query], Iterator[Target]]] = {
+    "nodes": node_targets,
+    "services": service_targets,
+    "tasks": task_targets,
+}
+
+_UPDATE_STATES = {"rolling_back": "rollback_started", "rolled_back": "rollback_completed"}
+_NODE_STATES = {NodeState.SUSPECT: "ready", NodeState.UNSTABLE: "ready"}
+
+
+def _services(view: View, query: Query) -> Iterator[Service]:
+    return (one for one in view.sorted_services() if query.admits(_service_labels(one.spec)))
+
+
+def _in_networks(
+    spec: TaskSpec, addresses: Mapping[str, str], query: Query, owner: str
+) -> Iterator[Target]:
+    """Yield each address with each published TCP port, or else with the port of the query."""
+    key = f"{owner}_port_publish_mode"
+    ports = [(one.published, {key: _mode(one)}) for one in spec.ports if _is_scraped(one)]
+    for use in spec.networks:
+        if use.name in addresses:
+            for port, mode in ports or [(query.port, {})]:
+                yield addresses[use.name], port, _of_network(use) | mode
+
+
+def _is_scraped(port: Port) -> bool:
+    return port.protocol is Protocol.TCP and port.published > 0
+
+
+def _mode(port: Port) -> str:
+    return "ingress" if port.is_ingress else "host"
+
+
+def _of_task(task: Task, spec: TaskSpec) -> Labels:
+    state = task.status.state
+    return {
+        "task_id": task.id,
+        "task_slot": str(task.slot),
+        "task_state": state.label,
+        "task_desired_state": task.desired.label,
+        "task_container_id": task.status.runtime_id if state >= TaskState.READY else "",
+        **_named("container_label_", _with_stack(spec.labels, task.stack)),
+    }
+
+
+def _of_service(service: Service) -> Labels:
+    spec = service.spec
+    return {
+        "service_id": service.id,
+        "service_name": spec.name,
+        "service_mode": "" if spec.mode.is_job else spec.mode.value,
+        **_named("service_label_", _service_labels(spec)),
+    }
+
+
+def _of_node(node: Node) -> Labels:
+    facts = node.description
+    return {
+        "node_id": node.id,
+        "node_hostname": node.name,
+        "node_address": facts.wire.address or str(next(iter(addresses_of(node)), "")),
+        "node_role": node.role.value,
+        "node_availability": node.availability.value,
+        "node_status": _NODE_STATES.get(node.state, node.state.value),
+        "node_platform_architecture": _KERNEL_NAMES.get(facts.arch, facts.arch),
+        "node_platform_os": facts.os,
+        **_named("node_label_", node.labels),
+    }
+
+
+_KERNEL_NAMES = {"amd64": "x86_64", "arm64": "aarch64", "arm": "armv7l", "386": "i686"}
+
+
+def _of_network(use: NetworkUse) -> Labels:
+    return {
+        "network_id": use.name,
+        "network_name": use.name,
+        "network_scope": "swarm",
+        "network_internal": str(use.internal).lower(),
+        "network_ingress": "false",
+        **_named("network_label_", use.labels),
+    }
+
+
+def _service_labels(spec: ServiceSpec) -> Mapping[str, str]:
+    return _with_stack(spec.labels, spec.stack)
+
+
+def _with_stack(labels: Mapping[str, str], stack: str | None) -> Mapping[str, str]:
+    return labels if stack is None else {**labels, STACK_LABEL: stack}
+
+
+def _named(prefix: str, labels: Mapping[str, str]) -> Labels:
+    return {prefix + _NOT_IN_NAMES.sub("_", key): text for key, text in labels.items()}
