@@ -20,7 +20,7 @@ Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the recei
 
 @app.callback()
 def alert() -> None:
-    """Get messages about crashes, lost nodes, failures and full disks."""
+    """Get messages about trouble, and see what is wrong now."""
 
 
 @app.command("add")

@@ -3,73 +3,65 @@
 import asyncio
 import os
 import signal
+import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
-from subprocess import DEVNULL, PIPE
 
 PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_proxy")
 """The variables that the command gets from the node."""
 
-KEPT_BYTES = 16 << 10
+KEPT_BYTES = 64 << 10
 """How much of the end of the command's standard error is kept."""
 
-LAST_WORDS_S = 1.0
-"""How long output and exit status may take after the command has ended."""
+LOOK_S = 0.02
+"""How often a running command is checked. A child of it may keep its pipe open after its end."""
+
+KILL_S = 1.0
+"""How long a killed command may take to end."""
 
 SHORTEST_SECRET = 6
 """Arguments of this length or more are left out of errors."""
 
 
-class _Watcher(asyncio.SubprocessProtocol):
-    """Notes the end of the process, even if a child of it keeps the pipes open."""
-
-    def __init__(self) -> None:
-        self.errors = b""
-        self.exited, self.closed = asyncio.Event(), asyncio.Event()
-
-    def pipe_data_received(self, fd: int, data: bytes | str) -> None:
-        assert isinstance(data, bytes)
-        self.errors = (self.errors + data)[-KEPT_BYTES:]
-
-    def process_exited(self) -> None:
-        self.exited.set()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.closed.set()
-
-
 async def run(words: Sequence[str], body: bytes) -> str:
     """Return why the command failed; empty if it succeeded. A cancelled call kills the command."""
-    environment = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
     try:
-        with open(os.memfd_create("alert"), "w+b") as message:  # noqa: ASYNC230 -- in memory
-            message.write(body)
-            message.seek(0)
-            process, watcher = await asyncio.get_running_loop().subprocess_exec(
-                _Watcher,
-                *words,
-                stdin=message,
-                stdout=DEVNULL,
-                stderr=PIPE,
-                cwd="/",
-                env=environment,
-                start_new_session=True,
-            )
+        process = _start(words, body)
     except OSError as error:
         return f"the leader cannot start {words[0]}: {error.strerror}"
-    try:
-        await watcher.exited.wait()
-    finally:
-        if not watcher.exited.is_set():
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(process.get_pid(), signal.SIGKILL)
+    assert process.stderr is not None
+    errors = b""
+    with process.stderr as pipe:
+        os.set_blocking(pipe.fileno(), False)
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LAST_WORDS_S):
-                    await watcher.closed.wait()
+            while process.returncode is None:
+                await asyncio.sleep(LOOK_S)
+                process.poll()
+                with suppress(BlockingIOError):
+                    errors = (errors + os.read(pipe.fileno(), KEPT_BYTES))[-KEPT_BYTES:]
         finally:
-            process.close()
-    return _failure(process.get_returncode() or 0, watcher.errors, words[1:])
+            if process.returncode is None:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                with suppress(subprocess.TimeoutExpired):  # it hangs in the kernel
+                    await asyncio.to_thread(process.wait, KILL_S)
+    return _failure(process.returncode, errors, words[1:])
+
+
+def _start(words: Sequence[str], body: bytes) -> "subprocess.Popen[bytes]":
+    """Start the command. asyncio's own start would leave its children behind if cancelled."""
+    with open(os.memfd_create("alert"), "w+b") as message:
+        message.write(body)
+        message.seek(0)
+        return subprocess.Popen(
+            words,
+            stdin=message,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            cwd="/",
+            env={name: os.environ[name] for name in PASSED_ON if name in os.environ},
+            start_new_session=True,
+        )
 
 
 def _failure(code: int, errors: bytes, arguments: Sequence[str]) -> str:
