@@ -10,6 +10,8 @@ from functools import cache
 
 from attrs import frozen
 
+from meshswarm.api.docker.service_rows import UPDATE_STATES
+from meshswarm.api.docker.specs.names import STACK_LABEL, network_id
 from meshswarm.control.filters import addresses_of
 from meshswarm.ids import NodeId
 from meshswarm.model.network import NetworkUse, Port, Protocol
@@ -25,7 +27,6 @@ Target = tuple[str, int, Labels]
 """A host, a port, and labels without `PREFIX`."""
 
 PREFIX = "__meta_dockerswarm_"
-STACK_LABEL = "com.docker.stack.namespace"
 
 _NOT_IN_NAMES = re.compile("[^a-zA-Z0-9_]")
 
@@ -75,8 +76,7 @@ def service_targets(view: View, query: Query) -> Iterator[Target]:
             "service_task_container_image": spec.image or "",
         }
         if rollout is not None:
-            phase = rollout.phase.value
-            labels["service_updating_status"] = _UPDATE_STATES.get(phase, phase)
+            labels["service_updating_status"] = UPDATE_STATES[rollout.phase][0]
         addresses = virtual_addresses(view, service)
         for host, port, more in _in_networks(spec, addresses, query, "service_endpoint"):
             yield host, port, labels | more
@@ -111,7 +111,6 @@ ROLES: Mapping[str, Callable[[View, Query], Iterator[Target]]] = {
     "tasks": task_targets,
 }
 
-_UPDATE_STATES = {"rolling_back": "rollback_started", "rolled_back": "rollback_completed"}
 _NODE_STATES = {NodeState.SUSPECT: "ready", NodeState.UNSTABLE: "ready"}
 
 
@@ -181,7 +180,7 @@ _KERNEL_NAMES = {"amd64": "x86_64", "arm64": "aarch64", "arm": "armv7l", "386": 
 
 def _of_network(use: NetworkUse) -> Labels:
     return {
-        "network_id": use.name,
+        "network_id": network_id(use.name),
         "network_name": use.name,
         "network_scope": "swarm",
         "network_internal": str(use.internal).lower(),
