@@ -10,12 +10,12 @@ from functools import cache
 
 from attrs import frozen
 
+from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.node_json import node_json
 from meshswarm.api.docker.service_rows import UPDATE_STATES
 from meshswarm.api.docker.specs.names import STACK_LABEL, network_id
-from meshswarm.control.filters import addresses_of
 from meshswarm.ids import NodeId
 from meshswarm.model.network import NetworkUse, Port, Protocol
-from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task, TaskState
 from meshswarm.network.endpoints import endpoint_of
@@ -27,6 +27,7 @@ Target = tuple[str, int, Labels]
 """A host, a port, and labels without `PREFIX`."""
 
 PREFIX = "__meta_dockerswarm_"
+NO_ADDRESS = "0.0.0.0"
 
 _NOT_IN_NAMES = re.compile("[^a-zA-Z0-9_]")
 
@@ -57,13 +58,13 @@ def group_of(target: Target) -> dict[str, object]:
 def node_targets(view: View, query: Query) -> Iterator[Target]:
     """Yield one target for each node with a known address."""
     for node in view.sorted_nodes():
-        labels = _of_node(node) | {"node_engine_version": node.description.engine_version}
-        if node.role is NodeRole.MANAGER:
-            is_reached = node.state in (NodeState.READY, NodeState.UNSTABLE)
-            labels["node_manager_address"] = node.address
-            labels["node_manager_leader"] = str(node.id == query.leader).lower()
-            labels["node_manager_reachability"] = "reachable" if is_reached else "unreachable"
-        if labels["node_address"] and query.admits(node.labels):
+        row = node_json(view, node, query.leader)
+        labels = _of_node(row) | {"node_engine_version": node.description.engine_version}
+        if manager := row.get("ManagerStatus"):
+            labels["node_manager_address"] = manager["Addr"]
+            labels["node_manager_leader"] = str(manager.get("Leader", False)).lower()
+            labels["node_manager_reachability"] = manager["Reachability"]
+        if labels["node_address"] != NO_ADDRESS and query.admits(node.labels):
             yield labels["node_address"], query.port, labels
 
 
@@ -87,7 +88,7 @@ def task_targets(view: View, query: Query) -> Iterator[Target]:
 
     Unlike Swarm, this leaves out ended tasks, whose addresses other tasks may have by now.
     """
-    of_node = cache(lambda node_id: _of_node(view.nodes[node_id]))
+    of_node = cache(lambda node_id: _of_node(node_json(view, view.nodes[node_id], None)))
     for service in _services(view, query):
         common = _of_service(service)
         for task in view.tasks_of(service.id):
@@ -98,7 +99,7 @@ def task_targets(view: View, query: Query) -> Iterator[Target]:
             spec = view.spec_of(task).task
             labels = common | of_node(task.node_id) | _of_task(task, spec)
             for inside, number in sorted(endpoint.host_ports.items()):
-                if inside.endswith("/tcp") and labels["node_address"]:
+                if inside.endswith("/tcp") and labels["node_address"] != NO_ADDRESS:
                     mode = {"task_port_publish_mode": "host"}
                     yield labels["node_address"], number, labels | mode
             for host, port, more in _in_networks(spec, task.addresses, query, "task"):
@@ -110,8 +111,6 @@ ROLES: Mapping[str, Callable[[View, Query], Iterator[Target]]] = {
     "services": service_targets,
     "tasks": task_targets,
 }
-
-_NODE_STATES = {NodeState.SUSPECT: "ready", NodeState.UNSTABLE: "ready"}
 
 
 def _services(view: View, query: Query) -> Iterator[Service]:
@@ -160,22 +159,20 @@ def _of_service(service: Service) -> Labels:
     }
 
 
-def _of_node(node: Node) -> Labels:
-    facts = node.description
+def _of_node(row: Json) -> Labels:
+    """Return the labels for a node as Docker's API describes it."""
+    spec, facts = row["Spec"], row["Description"]
     return {
-        "node_id": node.id,
-        "node_hostname": node.name,
-        "node_address": facts.wire.address or str(next(iter(addresses_of(node)), "")),
-        "node_role": node.role.value,
-        "node_availability": node.availability.value,
-        "node_status": _NODE_STATES.get(node.state, node.state.value),
-        "node_platform_architecture": _KERNEL_NAMES.get(facts.arch, facts.arch),
-        "node_platform_os": facts.os,
-        **_named("node_label_", node.labels),
+        "node_id": row["ID"],
+        "node_hostname": facts["Hostname"],
+        "node_address": row["Status"]["Addr"],
+        "node_role": spec["Role"],
+        "node_availability": spec["Availability"],
+        "node_status": row["Status"]["State"],
+        "node_platform_architecture": facts["Platform"]["Architecture"],
+        "node_platform_os": facts["Platform"]["OS"],
+        **_named("node_label_", spec["Labels"]),
     }
-
-
-_KERNEL_NAMES = {"amd64": "x86_64", "arm64": "aarch64", "arm": "armv7l", "386": "i686"}
 
 
 def _of_network(use: NetworkUse) -> Labels:
