@@ -123,6 +123,16 @@ def test_a_crash_loop_needs_three_failures_and_ends_when_a_task_lasts(ran_ms, ca
     assert [] == keys(state, calm_ms)
 
 
+@pytest.mark.parametrize(("lasted_ms", "fires"), [(1_000, True), (3_600_000, False)])
+@pytest.mark.parametrize("end", [TaskState.LOST, TaskState.FAILED])
+def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, lasted_ms, fires):
+    *failed, last = crashed(WEB, then=TaskState.RUNNING)
+    last = evolve(last, status=evolve(last.status, state=end, since_ms=NOW_MS + lasted_ms))
+    follows = task(WEB, id="next", attempt=3, created_at_ms=NOW_MS + lasted_ms)
+    for tasks in ([*failed, last], [*failed, last, follows]):
+        assert fires == bool(keys(view([UP], [WEB], tasks), lasted_ms))
+
+
 def test_a_failed_task_that_is_not_restarted_fires_at_once():
     once = service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     (alert,) = firing(view([UP], [once], crashed(once, 1, then=None)), NOW_MS)

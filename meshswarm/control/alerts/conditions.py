@@ -82,15 +82,22 @@ def crashing_slots(service: Service, tasks: Sequence[Task], now_ms: int) -> list
 
 
 def _crashes(service: Service, slot: Slot, now_ms: int) -> bool:
-    latest, count = slot.tasks[-1], failures(slot)
-    if count < LOOP_FAILURES:
-        return count > 0 and _is_given_up(service, slot)
-    if latest.status.state is not TaskState.RUNNING:
-        return True
-    # Otherwise a task that crashes every few minutes would start and end an alert each time.
-    longest_ms = max((ran_ms(task) for task in slot.dead[-LOOP_FAILURES:]), default=0)
+    latest, failed, count = slot.tasks[-1], last_failure(slot), failures(slot)
     reset_ms = 1_000 * service.spec.task.restart.reset_after_s
-    return now_ms - began_ms(latest, now_ms) < max(CALM_MS, min(2 * longest_ms, reset_ms))
+    if failed is None or count < LOOP_FAILURES or ran_ms(failed) >= reset_ms:
+        return count > 0 and _is_given_up(service, slot)
+    # Otherwise a task that crashes every few minutes would start and end an alert each time.
+    longest_ms = max(ran_ms(task) for task in slot.dead[-LOOP_FAILURES:])
+    calm_ms = max(CALM_MS, min(2 * longest_ms, reset_ms))
+    # The count of failures outlives the loss of a task that has run well since.
+    later = slot.tasks[slot.tasks.index(failed) + 1 :]
+    ends = [*(task.created_at_ms for task in later[1:]), now_ms]
+    for task, end_ms in zip(later, ends, strict=False):
+        lasted_ms = end_ms - max(task.created_at_ms, task.not_before_ms)
+        if task.status.state.is_terminal and lasted_ms >= calm_ms:
+            return False
+    is_running = latest.status.state is TaskState.RUNNING
+    return not is_running or now_ms - began_ms(latest, now_ms) < calm_ms
 
 
 def _is_given_up(service: Service, slot: Slot) -> bool:
