@@ -9,8 +9,9 @@ from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.volumes.data import MAX_STREAMS
-from meshswarm.api import connections, tcp_port
+from meshswarm.api import connections, exchange, tcp_port
 from meshswarm.api.dashboard import children, deploy, terminal
+from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
@@ -26,6 +27,7 @@ from meshswarm.store.handlers import (
     alerts,
     configs,
     credentials,
+    docker_objects,
     entry,
     files,
     images,
@@ -220,6 +222,21 @@ LIMITS = {
             "Time for a TLS handshake", f"{tcp_port.HANDSHAKE_S:g} s", "The connection is closed"
         ),
         Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
+    ),
+    "Docker's API": (
+        Limit("Size of a request for the swarm", _size(exchange.MAX_BODY_BYTES), "Status 413"),
+        Limit("Values in such a request", _number(bodies.MAX_ITEMS), "Status 400"),
+        Limit("Values in `filters`", _number(filters.MAX_VALUES), "Status 400"),
+        Limit(
+            "Networks from `docker network create`",
+            _number(docker_objects.MAX_DECLARED_NETWORKS),
+            "Status 400",
+        ),
+        Limit(
+            "Tasks that one `docker service logs --follow` follows",
+            _number(logs.MAX_FOLLOWED),
+            "A line names each further task",
+        ),
     ),
     "A node": (
         Limit("Length of a log line", _size(interface.MAX_LINE), "The line is cut into several"),

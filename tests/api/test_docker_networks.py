@@ -1,0 +1,106 @@
+"""The networks of services beside those of the engine."""
+
+import json
+from contextlib import asynccontextmanager
+
+import httpx2
+
+from meshswarm.api.docker.networks import MADE_FOR
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.credential import CredentialKind
+from meshswarm.model.network import NetworkUse
+from meshswarm.store.commands import PutService
+from tests.support.builders import service_spec
+from tests.support.http_api import free_address, new_client, new_secret, on_socket, serving
+from tests.support.managers import managers
+
+BACK = {"Name": "back", "Driver": "overlay", "Labels": {"a": "1"}}
+WEB = {
+    "Name": "web",
+    "TaskTemplate": {"ContainerSpec": {"Image": "web"}, "Networks": [{"Target": "back"}]},
+}
+
+
+@asynccontextmanager
+async def api(tmp_path, **settings):
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(cluster.members[0], **settings) as backend,
+        on_socket(backend) as http,
+    ):
+        await cluster.members[0].read()
+        yield cluster.members[0], http
+
+
+async def names(http, **filters):
+    answer = await http.get("/networks", params={"filters": json.dumps(filters)})
+    return [row["Name"] for row in answer.json()]
+
+
+async def test_the_life_of_a_network(tmp_path):
+    async with api(tmp_path) as (_, http):
+        ranges = {"IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}}
+        made = (await http.post("/networks/create", json=BACK | ranges)).json()
+        assert "IPAM has no effect" in made["Warning"]
+        assert 409 == (await http.post("/networks/create", json=BACK)).status_code
+        row = (await http.get(f"/networks/{made['Id'][:12]}")).json()
+        assert ("back", "swarm", "overlay") == (row["Name"], row["Scope"], row["Driver"])
+        assert ["back"] == await names(http, label=["a=1"], name=["^ba"], dangling=["true"])
+        created = (await http.post("/services/create", json=WEB)).json()
+        assert [made["Warning"]] == created["Warnings"]
+        assert [] == await names(http, dangling=["true"])
+        refused = await http.delete("/networks/back")
+        assert 400 == refused.status_code
+        assert "in use by service web" in refused.text
+        await http.delete("/services/web")
+        assert 204 == (await http.delete(f"/networks/{made['Id']}")).status_code
+        assert 404 == (await http.get("/networks/back")).status_code
+        assert "host" == (await http.get("/networks/host?scope=swarm")).json()["Driver"]
+
+
+async def test_networks_of_a_deploy_are_listed_once_beside_those_of_the_engine(
+    tmp_path, monkeypatch
+):
+    async def of_engine(_request):
+        return [{"Name": "bridge"}, {"Name": "shop_default", "Labels": {MADE_FOR: "shop_default"}}]
+
+    monkeypatch.setattr("meshswarm.api.docker.networks._of_engine", of_engine)
+    spec = service_spec("shop_web", replicas=0, networks=(NetworkUse(name="shop_default"),))
+    async with api(tmp_path) as (manager, http):
+        await manager.propose(PutService(spec=spec))
+        assert ["shop_default", "bridge"] == await names(http)
+        assert ["shop_default"] == await names(http, scope=["swarm"])
+
+
+async def test_roles_and_stacks_hold(tmp_path):
+    address = free_address()
+    async with api(tmp_path, listen=address) as (manager, http):
+        await http.post("/networks/create", json=BACK)
+        await http.post("/services/create", json=WEB)
+        shop = Access(role=AccessRole.DEPLOY, stacks=("shop",))
+        calls = [
+            ("GET", "/networks", None),
+            ("GET", "/secrets", None),
+            ("POST", "/networks/create", BACK | {"Name": "shop_back"}),
+            ("POST", "/services/create", WEB | {"Name": "shop_web"}),
+            ("POST", "/networks/create", BACK | {"Name": "bank_back"}),
+            ("POST", "/networks/create", {"Name": "shop_local"}),
+            ("POST", "/services/create", WEB | {"Name": "bank_web"}),
+            ("POST", "/configs/create", {"Name": "bank_motd", "Data": "YQ=="}),
+            ("DELETE", "/services/web", None),
+        ]
+        for name, access, expected in (
+            ("anna", Access(role=AccessRole.VIEW), [200] + [403] * 8),
+            ("ben", shop, [200, 200, 201, 201] + [403] * 5),
+        ):
+            client = await new_client(manager, name, access)
+            token = await new_secret(manager, client, CredentialKind.TOKEN)
+            async with httpx2.AsyncClient(
+                base_url=f"http://{address}",
+                headers={"Authorization": f"Bearer {token}"},
+                trust_env=False,
+            ) as remote:
+                answers = [
+                    await remote.request(verb, path, json=body) for verb, path, body in calls
+                ]
+            assert expected == [answer.status_code for answer in answers]
