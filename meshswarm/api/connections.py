@@ -5,10 +5,12 @@ and give all sockets the same rights.
 """
 
 import asyncio
+import logging
 import socket
 import ssl
 from typing import Any
 
+import h11
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
@@ -19,10 +21,18 @@ from meshswarm.api.app import make_app
 from meshswarm.api.backend import Backend
 from meshswarm.api.credentials import Credentials
 from meshswarm.api.gate import Gate
+from meshswarm.api.parsing import MAX_HEAD_BYTES, Parser, Portions
 from meshswarm.api.tcp_port import TcpPort
 from meshswarm.api.tls import Tls
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Peer
+
+log = logging.getLogger("meshswarm.api")
+
+# Anybody who reaches the port could fill the log with this warning.
+logging.getLogger("uvicorn.error").addFilter(
+    lambda one: one.msg != "Invalid HTTP request received."
+)
 
 IDLE_S = 75
 """How long a connection stays open between two requests."""
@@ -35,7 +45,12 @@ class Connection(H11Protocol):
     """One connection. Its requests find `way`, `owner`, `certificate` and `transport` in their
     state."""
 
-    _head_timer: asyncio.TimerHandle | None = None
+    def __init__(
+        self, config: uvicorn.Config, shared: ServerState, state: dict[str, Any], portions: Portions
+    ) -> None:
+        super().__init__(config, shared, state)
+        self.conn = Parser(portions, self._parse_on)
+        self._head_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Note the caller's certificate, and wait for the first request."""
@@ -48,10 +63,23 @@ class Connection(H11Protocol):
     def data_received(self, data: bytes) -> None:
         """Limit the time for all input that no handler waits for."""
         self._start_head_timer()
-        before = self.scope
         super().data_received(data)
+
+    def handle_events(self) -> None:
+        """Parse the input, and stop the timer once a request has begun."""
+        before = self.scope
+        super().handle_events()
         if self.scope is not before:
             self._stop_head_timer()
+
+    def send_400_response(self, msg: str) -> None:
+        """Say what a request must be like, unless its answer has begun."""
+        if self.conn.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            what = f"this is not valid HTTP/1.1, or its head has over {MAX_HEAD_BYTES:,} bytes"
+            self.transport.write(sockets.closing_answer(400, what))
+        if self.scope:
+            self.cycle.disconnected = True  # its handler must not answer too
+        self.transport.close()
 
     def on_response_complete(self) -> None:
         """Limit the time for a next request that has begun already."""
@@ -66,6 +94,11 @@ class Connection(H11Protocol):
 
     def _unsupported_upgrade_warning(self) -> None:
         """Log nothing: `docker.raw_stream` takes over the connections that the engine upgrades."""
+
+    def _parse_on(self) -> None:
+        if not self.transport.is_closing() and self.transport.get_protocol() is self:
+            self.flow.resume_reading()
+            self.handle_events()
 
     def _start_head_timer(self) -> None:
         # Until the first request, the timer runs already.
@@ -89,11 +122,12 @@ class Connections:
 
     def __init__(self, backend: Backend) -> None:
         self._state = ServerState()
+        self._portions = {way: Portions() for way in Way}
         self._tls = Tls(backend)
         self._credentials = Credentials(backend)
         self._config = uvicorn.Config(
             Gate(make_app(backend), backend, self._credentials),
-            http=Connection,
+            http=H11Protocol,
             interface="asgi3",
             ws="none",
             lifespan="off",
@@ -106,10 +140,15 @@ class Connections:
     async def run(self) -> None:
         """Watch the callers' rights until cancelled. Then end all connections and requests."""
         try:
-            await self._credentials.run()
+            while True:
+                try:
+                    await self._credentials.run()
+                except Exception:  # a manager is worth more than its HTTP server
+                    log.exception("the check of callers' rights failed; their connections end")
+                self._abort_all()
+                await asyncio.sleep(1)
         finally:
-            for connection in list(self._state.connections):
-                connection.transport.abort()
+            self._abort_all()
             for task in self._state.tasks:
                 task.cancel()
             if self._state.tasks:
@@ -125,6 +164,10 @@ class Connections:
     async def serve_tunnel(self, tunnel: socket.socket, owner: Peer) -> None:
         """Take over a connection on which only credentials of its owner count."""
         await self._speak(tunnel, Way.TUNNEL, owner.id)
+
+    def _abort_all(self) -> None:
+        for connection in list(self._state.connections):
+            connection.transport.abort()
 
     async def _serve_socket(self, listener: socket.socket) -> None:
         """Serve the local administrator, whom callers on the port cannot crowd out."""
@@ -153,5 +196,7 @@ class Connections:
     ) -> None:
         state: dict[str, Any] = {"way": way, "owner": owner, "is_local": way is Way.SOCKET}
         await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: Connection(self._config, self._state, state), caller, ssl=tls
+            lambda: Connection(self._config, self._state, state, self._portions[way]),
+            caller,
+            ssl=tls,
         )

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 from meshswarm.api.access import Login
 from meshswarm.api.backend import Backend
-from meshswarm.errors import Unavailable
+from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.credential import CredentialKind, credential_id, digest_of
 from meshswarm.store.handlers.credentials import holder_of
@@ -86,10 +86,12 @@ class Credentials:
             await self._is_catch_up_wanted.wait()
             self._is_catch_up_wanted.clear()
             done, self._next_catch_up = self._next_catch_up, asyncio.Event()
-            with suppress(Unavailable, TimeoutError):  # then the state here decides
-                async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
-                    await self._backend.read()
-            done.set()
+            try:
+                with suppress(MeshswarmError, TimeoutError):  # then the state here decides
+                    async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
+                        await self._backend.read()
+            finally:
+                done.set()
             await asyncio.sleep(CATCH_UP_S)
 
     async def _follow_changes(self) -> None:

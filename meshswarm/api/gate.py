@@ -33,6 +33,8 @@ class Gate:
         """Refuse the request, or pass it on."""
         request = HTTPConnection(scope)
         request.state.credentials = self._credentials
+        if request.state.way is not Way.SOCKET:
+            await self._turns.next(1 / REQUESTS_PER_TURN)
         try:
             login = request.state.login = await self._admitted(request)
         except Denied as error:
@@ -52,7 +54,6 @@ class Gate:
         if request.state.way is Way.SOCKET:
             origins.check_origin(request, has_session=False)
             return Login(LOCAL_ADMIN)
-        await self._turns.next(1 / REQUESTS_PER_TURN)
         path = request.scope["path"]
         if path in ("/", "/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
             return None

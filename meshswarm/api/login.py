@@ -84,7 +84,8 @@ def _set_cookie(request: Request, response: Response, value: str, lifetime_s: in
 
 async def go_home(request: Request) -> Response:
     """Send a browser to where its session counts."""
-    return RedirectResponse(HOME, 303)
+    query = request.scope["query_string"].decode("latin-1")
+    return RedirectResponse(f"{HOME}?{query}" if query else HOME, 303)
 
 
 ROUTES = (

@@ -16,6 +16,7 @@ from meshswarm.model.access import Access, AccessRole, Need
 from meshswarm.model.credential import SESSION_MS, CredentialKind, credential_id, digest_of
 from meshswarm.store.credential_commands import EndCredentials
 from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from tests.support.browser import browsing
 from tests.support.http_api import (
     free_address,
     login_path,
@@ -165,3 +166,22 @@ async def test_a_session_expires_although_the_log_stands_still(tmp_path, monkeyp
         later_ms = leader.seat.proposals.log_time_ms() + SESSION_MS
         monkeypatch.setattr(leader.seat.proposals, "log_time_ms", lambda: later_ms)
         assert 401 == (await http.get("/ui/who")).status_code
+
+
+@pytest.mark.browser
+async def test_a_browser_logs_in_with_a_link_and_scripts_cannot_read_its_cookie(tmp_path, chromium):
+    address = free_address()
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(cluster.members[0], listen=address),
+        browsing(chromium, f"http://{address}") as page,
+    ):
+        await page.goto("/")
+        assert "meshswarm dashboard" == await page.inner_text("pre")
+        path = await login_path(cluster.members[0], "anna")
+        await page.goto(path)
+        posted = "path => fetch(path, {method: 'POST'}).then(answer => answer.status)"
+        assert [200, 401] == [await page.evaluate(posted, one) for one in ("/ui/who", "/who")]
+        assert "" == await page.evaluate("document.cookie")
+        await page.goto(path)
+        assert "used already" in await page.inner_text("h1")

@@ -8,13 +8,14 @@ from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
+import docker
 import httpx2
 import pytest
 
-from meshswarm.api import connections, tcp_port, tls
+from meshswarm.api import connections, parsing, tcp_port, tls
 from meshswarm.cluster.http_authority import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
-from tests.support.managers import OPS_PEER, Managers, managers, until
+from tests.support.managers import OPS_PEER, Managers, idle_service, managers, until
 from tests.support.patience import PATIENCE_S
 
 
@@ -69,6 +70,25 @@ async def test_certificates_and_tokens_count_on_every_manager_until_they_end(tmp
             await first.read()
             assert 401 == await status(addresses[0], trusting(authority, folder))
             assert 200 == await status(addresses[0], trusting(authority), headers=token)
+
+
+async def test_docker_py_logs_in_with_the_three_files(tmp_path, monkeypatch):
+    for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):  # they would take the place of ca.pem
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    address = free_address()
+    environment = {"DOCKER_HOST": f"tcp://{address}", "DOCKER_TLS_VERIFY": "1"}
+    environment["DOCKER_CERT_PATH"] = str(tmp_path / "docker")
+
+    def names() -> list[str]:
+        with closing(docker.from_env(environment=environment, version="1.44")) as client:
+            return [service.name for service in client.services.list()]
+
+    async with managers(tmp_path, count=1, clients=(OPS_PEER,)) as cluster:
+        await certificate_of_ops(cluster, tmp_path / "docker")
+        await cluster.members[0].propose(idle_service("web"))
+        async with serving(cluster.members[0], listen=address):
+            assert ["web"] == await asyncio.to_thread(names)
 
 
 async def test_a_signed_certificate_that_is_no_credential_opens_nothing(tmp_path):
@@ -136,6 +156,23 @@ async def test_other_hosts_must_use_tls(tmp_path, monkeypatch):
         answer = await answer_to(address, HEALTH)
     assert answer.startswith(b"HTTP/1.1 400 ")
     assert b"use https://" in answer
+
+
+async def test_input_of_many_small_parts_is_parsed_in_portions(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(parsing, "PORTION_S", 0.0)  # one event in each turn
+    post = b"POST /healthz HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
+    last = HEALTH[:-2] + b"connection: close\r\n\r\n"
+    address = free_address()
+    async with managers(tmp_path, count=1) as cluster, serving(cluster.members[0], listen=address):
+        answers = await answer_to(
+            address, post + b"1\r\nx\r\n" * 100 + b"0\r\n\r\n" + HEALTH + last
+        )
+        assert (3, 2) == (answers.count(b"HTTP/1.1 "), answers.count(b"HTTP/1.1 200 "))
+        huge = HEALTH[:-2] + b"a: b\r\n" * 3_000 + b"\r\n"
+        for wrong in (huge, b"nonsense\r\n\r\n"):
+            assert b"its head has over 16,384 bytes" in await answer_to(address, wrong)
+        await answer_to(address, post + b"no size\r\n")
+    assert [] == [one.message for one in caplog.records if one.name.startswith("uvicorn")]
 
 
 async def test_slow_callers_are_cut_off(tmp_path, monkeypatch):

@@ -12,6 +12,7 @@ from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.api import connections, exchange, tcp_port
 from meshswarm.api.dashboard import children, deploy, terminal
 from meshswarm.api.docker import bodies, filters, logs
+from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
@@ -221,6 +222,7 @@ LIMITS = {
         Limit(
             "Time for a TLS handshake", f"{tcp_port.HANDSHAKE_S:g} s", "The connection is closed"
         ),
+        Limit("Size of the head of a request", _size(MAX_HEAD_BYTES), "Status 400"),
         Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
     ),
     "Docker's API": (
