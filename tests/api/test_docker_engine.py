@@ -18,9 +18,10 @@ from tests.support.http_api import (
     on_socket,
     serving,
 )
-from tests.support.managers import managers, until
+from tests.support.managers import idle_service, managers, until
 
 VERSIONS = {"Version": "20.10.24", "ApiVersion": "1.41", "MinAPIVersion": "1.30"}
+EVENTS = b'{"Type":"node","scope":"swarm"}\n{"Type":"container","scope":"local"}\n'
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: tcp\r\n"
 
 
@@ -62,7 +63,10 @@ class FakeEngine:
                     writer.write(b"10000\r\n" + bytes(1 << 16) + b"\r\n")
                     await writer.drain()
                     self.sent_bytes += 1 << 16
-            case "logs" | "events":
+            case "events":
+                writer.write(chunked.replace(b"2\r\nhi", b"%x\r\n%s" % (len(EVENTS), EVENTS)))
+                await reader.read()
+            case "logs":
                 writer.write(chunked.replace(b"2\r\nhi", b'c\r\n{"Type":"x"}') + b"1\r\n\n\r\n")
                 await reader.read()
             case "broken":
@@ -177,3 +181,22 @@ async def test_without_an_engine_its_calls_fail_clearly_and_the_rest_works(
         assert (500, True) == (answer.status_code, words in answer.json()["message"])
         assert "1.47" == (await http.get("/version")).json()["ApiVersion"]
         assert words in (await http.get("/info")).json()["Warnings"][0]
+
+
+async def test_events_of_the_engine_join_ours_but_not_those_of_its_own_swarm(tmp_path):
+    async with (
+        with_engine(tmp_path) as (manager, backend, _),
+        on_socket(backend) as http,
+        http.stream("GET", "/events") as stream,
+    ):
+        lines = stream.aiter_lines()
+        assert "container" == json.loads(await anext(lines))["Type"]
+        await manager.propose(idle_service("web"))
+        assert "service" == json.loads(await anext(lines))["Type"]
+
+
+async def test_the_registry_is_asked_through_the_engine_for_an_image_with_a_valid_name(tmp_path):
+    async with with_engine(tmp_path) as (_, backend, _), on_socket(backend) as http:
+        path = "/distribution/example.org:5000/a/b:1/json"
+        assert path == (await http.get(path)).json()["target"]
+        assert 400 == (await http.get("/distribution/a b/json")).status_code

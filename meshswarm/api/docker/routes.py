@@ -1,6 +1,8 @@
 """List the endpoints of Docker's API. The first one that fits a request answers it."""
 
 from meshswarm.api.docker import (
+    distribution,
+    events,
     files,
     logs,
     networks,
@@ -21,5 +23,7 @@ ROUTES = [
     *networks.ROUTES,
     *swarm.ROUTES,
     *nodes.ROUTES,
+    *events.ROUTES,
+    *distribution.ROUTES,
     *passing_on.ROUTES,
 ]
