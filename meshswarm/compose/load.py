@@ -20,6 +20,7 @@ from meshswarm.compose import (
 from meshswarm.compose.assembly import Assembler, Read
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.compose.build_specs import Build, builds_of
+from meshswarm.compose.cron_services import with_cron_jobs
 from meshswarm.compose.cursor import Cursor, Session
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.files import Content
@@ -145,7 +146,8 @@ def check(root: yaml_source.Mapping, session: Session, read: Read) -> None:
     section = value_types.section(cursor)
     _check_left_out(session)
     if section is not None:
-        with_backups(convert.stack_spec(section, name=session.name, read=read)[0], section)
+        spec, _ = convert.stack_spec(section, name=session.name, read=read)
+        with_cron_jobs(with_backups(spec, section), section)
 
 
 def _check_left_out(session: Session) -> None:
@@ -185,7 +187,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         and ((deploy := section.get("deploy")) is None or deploy.get("replicas") is None)
     )
     return Loaded(
-        spec=with_backups(spec, root),
+        spec=with_cron_jobs(with_backups(spec, root), root),
         files=files,
         warnings=(),
         without_replicas=silent,

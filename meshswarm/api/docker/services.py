@@ -20,6 +20,7 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.ids import digest_id
 from meshswarm.model.service import Mode, Service
 from meshswarm.store.commands import RemoveService
+from meshswarm.store.handlers.cron_services import job_beside
 from meshswarm.store.view import View
 
 
@@ -39,7 +40,8 @@ async def list_services(request: Request) -> Response:
 def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json | None]:
     for service in view.sorted_services():
         if not (
-            filters.begins("id", service.id)
+            not _is_run_of_listed(view, service)
+            and filters.begins("id", service.id)
             and filters.begins("name", service.spec.name)
             and filters.equals("mode", service.spec.mode.value)
             and filters.equals("runtime", "container")
@@ -50,6 +52,13 @@ def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json |
             yield service_row(view, service) | {"ServiceStatus": service_status(view, service)}
         else:
             yield service_row(view, service)
+
+
+def _is_run_of_listed(view: View, service: Service) -> bool:
+    """Return whether this run goes with a listed service. `stack rm` would remove it twice."""
+    run = view.runs.get(service.id)
+    job = view.jobs.get(run.job_id) if run and run.job_id else None
+    return job is not None and job_beside(view, view.service_named(job.spec.name)) is not None
 
 
 async def inspect_service(request: Request) -> Response:

@@ -8,7 +8,7 @@ from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.store.commands import PutService, RestartService, ResumeRollout, RollBackService
 from meshswarm.store.docker_commands import DeclareNetwork, PostService, RemoveNetwork
-from meshswarm.store.handlers import rollouts, users
+from meshswarm.store.handlers import cron_services, rollouts, users
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
@@ -34,6 +34,7 @@ def post_service(transaction: Transaction, command: PostService) -> Effects:
         effects = _update(transaction, before, command)
     service = transaction.view.services[transaction.view.service_ids[name]]
     transaction.put_service(evolve(service, updated_at_ms=transaction.view.clock_ms))
+    cron_services.follow(transaction, before, command.spec)
     had = transaction.view.posted_services.get(service.id)
     posted = PostedService(
         service_id=service.id,

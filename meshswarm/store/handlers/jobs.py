@@ -54,7 +54,7 @@ def put_jobs(transaction: Transaction, spec: StackSpec) -> list[tuple[str, str]]
         if job.spec.name not in names:
             drop_job(transaction, job)
             effects.append((job.spec.name, "removed"))
-    return effects + [(job.name, _put(transaction, spec.name, job)) for job in spec.jobs]
+    return effects + [(job.name, put_job(transaction, spec.name, job)) for job in spec.jobs]
 
 
 def jobs_of(view: View, stack: str) -> list[Job]:
@@ -148,7 +148,8 @@ def forget_run(transaction: Transaction, command: ForgetRun) -> Effects:
 # --- parts ------------------------------------------------------------------------------------
 
 
-def _put(transaction: Transaction, stack: str, spec: JobSpec) -> str:
+def put_job(transaction: Transaction, stack: str | None, spec: JobSpec) -> str:
+    """Create or change one job of this stack. Returns a word for the effect."""
     view = transaction.view
     if spec.stack != stack:
         raise Invalid(f"stack {stack} holds a job of another stack: {spec.name}")

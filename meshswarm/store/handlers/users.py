@@ -19,7 +19,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.dependency_cycles import refuse_circle
 from meshswarm.store.docker_swarm_rows import swarm_of
-from meshswarm.store.handlers import files, jobs, runs
+from meshswarm.store.handlers import cron_services, files, jobs, runs
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out
 from meshswarm.store.job_commands import RemoveJob
 from meshswarm.store.revisions import note_dependencies, put_revision
@@ -129,6 +129,7 @@ def retry_service(transaction: Transaction, command: RetryService) -> Effects:
 def remove_service(transaction: Transaction, command: RemoveService) -> Effects:
     """Delete one service, and its stack if that is empty then."""
     service = _service(transaction, command.service_id)
+    cron_services.follow(transaction, service, None)
     transaction.drop_service(service)
     _drop_if_empty(transaction, service.spec.stack)
     return ((service.spec.name, "removed"),)

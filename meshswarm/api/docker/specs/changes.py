@@ -15,6 +15,7 @@ from meshswarm.api.exchange import Unsupported
 from meshswarm.entry.services import attached, is_own_proxy, labels_of
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.ids import Version
+from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.resolve import Resolve
@@ -75,6 +76,7 @@ def creation(view: View, posted: Json) -> tuple[PostService, list[str]]:
     kept = _kept(posted, around)
     spec, found = our_spec(kept, around)
     _refuse(found.faults)
+    _check_schedule(spec)
     spec = _with_digest(view, _with_entry(view, spec))
     command = PostService(spec=spec, version=Version(0), wording=_wording(view, kept, spec))
     return command, list(dict.fromkeys(found.warnings))
@@ -99,6 +101,7 @@ def update(view: View, service: Service, posted: Json) -> tuple[PostService, lis
         raise Unsupported("service mode change is not allowed")
     spec = evolve(merged(before, after, present), stack=present.stack)
     _refuse(_beyond_runtime(present, spec))
+    _check_schedule(spec)
     if labels_of(present) is None:
         spec = _with_entry(view, spec)
     if spec.task.image != present.task.image:
@@ -136,6 +139,11 @@ def _kept(posted: Json, around: Surroundings) -> Json:
 def _refuse(faults: list[str]) -> None:
     if faults:
         raise Invalid(faults[0], details=faults[1:MOST_FAULTS])
+
+
+def _check_schedule(spec: ServiceSpec) -> None:
+    if is_cron_job(spec):
+        checked_cron_job(spec)
 
 
 def _beyond_runtime(present: ServiceSpec, spec: ServiceSpec) -> list[str]:
