@@ -63,6 +63,7 @@ COMMANDS = {
     "volume": "meshswarm.cli.volume:app",
     "entry": "meshswarm.cli.entry.commands:app",
     "alert": "meshswarm.cli.alert.commands:app",
+    "import": "meshswarm.cli.swarm_import.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }
 

@@ -156,7 +156,7 @@ async def test_what_would_only_pretend_to_protect_is_refused(tmp_path):
         ):
             answer = await update(http, {"CAConfig": authority})
             assert 400 == answer.status_code
-            assert "no certificate authority" in answer.json()["message"]
+            assert "keys, not certificates" in answer.json()["message"]
         stale = await http.post("/swarm/update?version=99", json={})
         assert (500, True) == (stale.status_code, "out of sequence" in stale.text)
 

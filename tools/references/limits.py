@@ -29,6 +29,7 @@ from meshswarm.store.handlers import (
     configs,
     credentials,
     docker_objects,
+    docker_swarm,
     entry,
     files,
     images,
@@ -228,6 +229,11 @@ LIMITS = {
     "Docker's API": (
         Limit("Size of a request for the swarm", _size(exchange.MAX_BODY_BYTES), "Status 413"),
         Limit("Values in such a request", _number(bodies.MAX_ITEMS), "Status 400"),
+        Limit(
+            "Characters in a swarm's settings, or in a node's labels",
+            _number(docker_swarm.MAX_SETTINGS_CHARACTERS),
+            "Status 400",
+        ),
         Limit("Values in `filters`", _number(filters.MAX_VALUES), "Status 400"),
         Limit(
             "Networks from `docker network create`",

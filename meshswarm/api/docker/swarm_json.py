@@ -85,7 +85,7 @@ def kept_spec(spec: Json) -> Json:
 def no_authority(what: str) -> Invalid:
     """Return the refusal of a change of the certificate authority."""
     return Invalid(
-        f"{what}: the nodes of meshswarm have keys, and there is no certificate authority",
+        f"{what}: the nodes of meshswarm have keys, not certificates",
         hint="`meshswarm node rm NODE` ends a node's key for good",
     )
 

@@ -1,0 +1,53 @@
+"""Read what a Docker swarm runs, for `meshswarm import swarm`. Nothing is changed."""
+
+import os
+from typing import Any
+
+from attrs import frozen
+from docker import errors
+
+from meshswarm.agent.runtimes.docker.clients import USUAL_SOCKET, clients_of
+from meshswarm.agent.runtimes.docker.engine_connection import cause_of
+from meshswarm.errors import Unavailable
+
+ANSWER_S = 60.0
+"""How long a manager of Swarm may take for one list."""
+
+Rows = list[dict[str, Any]]
+
+
+@frozen(kw_only=True)
+class SwarmObjects:
+    """The lists of Docker's API. `tasks` are those that are meant to run."""
+
+    services: Rows
+    tasks: Rows
+    nodes: Rows
+    networks: Rows
+    secrets: Rows
+    configs: Rows
+
+
+def read_swarm(host: str) -> SwarmObjects:
+    """Return the swarm of the manager at `host`; if empty, at DOCKER_HOST or the usual socket."""
+    try:
+        clients = clients_of(host, 1, ANSWER_S, ANSWER_S)
+        try:
+            api: Any = clients.questions
+            return SwarmObjects(
+                services=api.services(),
+                tasks=api.tasks(filters={"desired-state": "running"}),
+                nodes=api.nodes(),
+                networks=api.networks(filters={"scope": "swarm"}),
+                secrets=api.secrets(),
+                configs=api.configs(),
+            )
+        finally:
+            clients.close()
+    except (errors.DockerException, OSError) as error:
+        cause = error.explanation if isinstance(error, errors.APIError) else cause_of(error)
+        where = host or os.environ.get("DOCKER_HOST") or USUAL_SOCKET
+        raise Unavailable(
+            f"cannot read a swarm at {where}: {cause}",
+            hint="run this on a manager of the swarm, or name one with --host",
+        ) from error

@@ -1,0 +1,1 @@
+"""`meshswarm import swarm`: write Compose files for what a Docker swarm runs."""

@@ -1,0 +1,190 @@
+"""Write Docker's `ServiceSpec` as a service of a Compose file. Pure."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from meshswarm.api.docker.specs import names
+
+Json = dict[str, Any]
+
+IMAGE_LABEL = "com.docker.stack.image"
+
+_MODES = {"Global": "global", "ReplicatedJob": "replicated-job", "GlobalJob": "global-job"}
+
+
+def duration(nanoseconds: int) -> str:
+    """Return a duration in the largest unit that keeps it exact."""
+    units = (("h", 3_600 * 10**9), ("m", 60 * 10**9), ("s", 10**9), ("ms", 10**6), ("us", 1_000))
+    fitting = (f"{nanoseconds // size}{unit}" for unit, size in units if nanoseconds % size == 0)
+    return next(fitting, f"{nanoseconds}ns") if nanoseconds else "0s"
+
+
+def _size(count: int) -> str:
+    units = (("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10), ("", 1))
+    return next(f"{count // size}{unit}" for unit, size in units if count % size == 0)
+
+
+def _cpus(nano_cpus: int) -> str:
+    return f"{nano_cpus / 1e9:.9f}".rstrip("0").rstrip(".")
+
+
+def renamed(fields: Json | None, **rules: str | tuple[str, Callable[[Any], object]]) -> Json:
+    """Return the fields that are set, under their new names. A rule may also convert the value."""
+    found = {}
+    for key, rule in rules.items():
+        if value := (fields or {}).get(key):
+            found[rule if isinstance(rule, str) else rule[0]] = (
+                value if isinstance(rule, str) else rule[1](value)
+            )
+    return found
+
+
+def filled(fields: Json) -> Json:
+    """Return the fields without the empty ones. 0 and false stay."""
+    return {key: value for key, value in fields.items() if value not in (None, "", [], {})}
+
+
+def own_labels(labels: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the labels without those that `docker stack deploy` adds."""
+    added = (names.STACK_LABEL, IMAGE_LABEL)
+    return {key: value for key, value in (labels or {}).items() if key not in added}
+
+
+def compose_service(service: Json) -> Json:
+    """Return the service. The caller adds what refers to networks, volumes, secrets and configs."""
+    spec = service["Spec"]
+    task = spec["TaskTemplate"]
+    container = task["ContainerSpec"]
+    variables = (one.partition("=") for one in container.get("Env") or ())
+    hosts = (one.split() for one in container.get("Hosts") or ())
+    limits = container.get("Ulimits") or ()
+    return filled(
+        {
+            "image": _image(spec),
+            **renamed(container, Command="entrypoint", Args="command", Dir="working_dir"),
+            **renamed(container, User="user", StopSignal="stop_signal", **names.SAME_OPTIONS),
+            **renamed(container.get("DNSConfig"), **names.DNS_OPTIONS),
+            **renamed(container, StopGracePeriod=("stop_grace_period", duration)),
+            "environment": {name: value for name, has_value, value in variables if has_value},
+            "labels": own_labels(container.get("Labels")),
+            "ports": [_port(one) for one in service.get("Endpoint", {}).get("Ports") or ()]
+            or [_port(one) for one in spec.get("EndpointSpec", {}).get("Ports") or ()],
+            "extra_hosts": [f"{name}={words[0]}" for words in hosts for name in words[1:]],
+            "ulimits": {one["Name"]: {"soft": one["Soft"], "hard": one["Hard"]} for one in limits},
+            "security_opt": list(_security(container.get("Privileges") or {})),
+            "healthcheck": _health(container.get("Healthcheck")),
+            "logging": renamed(task.get("LogDriver"), Name="driver", Options="options"),
+            "deploy": _deploy(spec),
+            "x-meshswarm": renamed(
+                spec["Mode"].get("ReplicatedJob"), MaxConcurrent="max_concurrent"
+            ),
+        }
+    )
+
+
+def _image(spec: Json) -> str:
+    """Return the image without the digest that Swarm has added. One that the user wrote stays."""
+    image: str = spec["TaskTemplate"]["ContainerSpec"]["Image"]
+    tag = image.partition("@")[0]
+    has_tag = ":" in tag.rpartition("/")[2]
+    return tag if has_tag and (spec.get("Labels") or {}).get(IMAGE_LABEL) != image else image
+
+
+def _port(port: Json) -> Json:
+    keys = {"TargetPort": "target", "PublishedPort": "published", "Protocol": "protocol"}
+    return renamed(port, **keys) | {"mode": port.get("PublishMode") or "ingress"}
+
+
+def _health(check: Json | None) -> Json:
+    times = {key: (name, duration) for key, name in names.HEALTH_TIMES.items()}
+    return renamed(check, Test="test", Retries="retries", **times)
+
+
+def _security(privileges: Json) -> Iterator[str]:
+    context = privileges.get("SELinuxContext") or {}
+    if context.get("Disable"):
+        yield "label=disable"
+    for key in ("User", "Role", "Type", "Level"):
+        if context.get(key):
+            yield f"label={key.lower()}:{context[key]}"
+    if privileges.get("NoNewPrivileges"):
+        yield "no-new-privileges=true"
+    if (privileges.get("Seccomp") or {}).get("Mode") == "unconfined":
+        yield "seccomp=unconfined"
+    if (privileges.get("AppArmor") or {}).get("Mode") == "disabled":
+        yield "apparmor=unconfined"
+
+
+def _deploy(spec: Json) -> Json:
+    task, ((mode, counts),) = spec["TaskTemplate"], spec["Mode"].items()
+    placement, resources = task.get("Placement") or {}, task.get("Resources") or {}
+    spread = [one["Spread"]["SpreadDescriptor"] for one in placement.get("Preferences") or ()]
+    amounts = {"NanoCPUs": ("cpus", _cpus), "MemoryBytes": ("memory", _size)}
+    is_round_robin = spec.get("EndpointSpec", {}).get("Mode") == "dnsrr"
+    return filled(
+        {
+            "mode": _MODES.get(mode),
+            "replicas": counts.get("Replicas", counts.get("TotalCompletions")),
+            "labels": own_labels(spec.get("Labels")),
+            "endpoint_mode": "dnsrr" if is_round_robin else None,
+            "placement": filled(
+                renamed(placement, Constraints="constraints", MaxReplicas="max_replicas_per_node")
+                | {"preferences": [{"spread": key} for key in spread]}
+            ),
+            "resources": filled(
+                {
+                    "limits": renamed(resources.get("Limits"), Pids="pids", **amounts),
+                    "reservations": renamed(
+                        resources.get("Reservations"),
+                        GenericResources=("generic_resources", _generic),
+                        **amounts,
+                    ),
+                }
+            ),
+            "restart_policy": renamed(
+                task.get("RestartPolicy"),
+                Condition="condition",
+                Delay=("delay", duration),
+                MaxAttempts="max_attempts",
+                Window=("window", duration),
+            ),
+            "update_config": _rollout(spec.get("UpdateConfig")),
+            "rollback_config": _rollout(spec.get("RollbackConfig")),
+        }
+    )
+
+
+def _generic(resources: list[Json]) -> list[Json]:
+    counted = (one["DiscreteResourceSpec"] for one in resources if "DiscreteResourceSpec" in one)
+    return [{"discrete_resource_spec": renamed(one, Kind="kind", Value="value")} for one in counted]
+
+
+def _rollout(config: Json | None) -> Json:
+    if not config:
+        return {}
+    return {"parallelism": config.get("Parallelism", 0)} | renamed(
+        config,
+        Delay=("delay", duration),
+        FailureAction="failure_action",
+        Monitor=("monitor", duration),
+        MaxFailureRatio="max_failure_ratio",
+        Order="order",
+    )
+
+
+def compose_mount(mount: Json, source: str | None) -> Json:
+    """Return a mount in the long form. `source` is a path, or the key of a volume."""
+    bind = mount.get("BindOptions") or {}
+    recursive = next((word for flag, word in names.RECURSIVE.items() if bind.get(flag)), None)
+    of_bind = renamed(bind, Propagation="propagation", CreateMountpoint="create_host_path")
+    return filled(
+        {
+            "type": mount.get("Type", "bind"),
+            "source": source,
+            **renamed(mount, Target="target", ReadOnly="read_only"),
+            "bind": filled(of_bind | {"recursive": recursive}),
+            "volume": renamed(mount.get("VolumeOptions"), NoCopy="nocopy", Subpath="subpath"),
+            "image": renamed(mount.get("ImageOptions"), Subpath="subpath"),
+            "tmpfs": renamed(mount.get("TmpfsOptions"), SizeBytes="size", Mode="mode"),
+        }
+    )
