@@ -176,6 +176,18 @@ def picture(arguments: Sequence[str]) -> int:
     return run("-m", "tools.picture")
 
 
+def screenshots(arguments: Sequence[str]) -> int:
+    """Draw all pages of the dashboard into build/screenshots, and renew those of the manual."""
+    refuse_arguments("screenshots", arguments)
+    folder = ROOT / "build" / "screenshots"
+    os.environ |= {"SCREENSHOTS": str(folder), "CI": "true"}  # without Chromium, fail
+    code = run("-m", "pytest", "-q", "-m", "browser", "tests/api/dashboard")
+    for name in ("overview", "hosts") if code == 0 else ():
+        picture = (folder / f"{name}-manual.png").read_bytes()
+        (ROOT / "meshswarm" / "docs" / f"dashboard-{name}.png").write_bytes(picture)
+    return code
+
+
 def bench(arguments: Sequence[str]) -> int:
     """Run tools/bench/NAME.py; without a name, list them."""
     folder = ROOT / "tools" / "bench"
@@ -210,7 +222,7 @@ def fuzz(arguments: Sequence[str]) -> int:
 
 JOBS: dict[str, Callable[[Sequence[str]], int]] = {
     job.__name__: job
-    for job in (demo, test, check, fix, references, picture, bench, sim, chaos, fuzz)
+    for job in (demo, test, check, fix, references, picture, screenshots, bench, sim, chaos, fuzz)
 }
 
 

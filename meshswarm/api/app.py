@@ -8,6 +8,7 @@ from starlette.responses import JSONResponse, Response
 from meshswarm.api import health, login
 from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import routes as dashboard
+from meshswarm.api.dashboard.live import Dashboard
 from meshswarm.api.docker import routes as docker
 from meshswarm.api.exchange import refusal
 from meshswarm.api.metrics import routes as metrics
@@ -27,6 +28,7 @@ def make_app(backend: Backend) -> Starlette:
         exception_handlers={MeshswarmError: _refused, HTTPException: _unrouted, Exception: _failed},
     )
     app.state.backend = backend
+    app.state.dashboard = Dashboard(backend)
     return app
 
 

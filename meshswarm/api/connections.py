@@ -125,8 +125,9 @@ class Connections:
         self._portions = {way: Portions() for way in Way}
         self._tls = Tls(backend)
         self._credentials = Credentials(backend)
+        self._app = make_app(backend)
         self._config = uvicorn.Config(
-            Gate(make_app(backend), backend, self._credentials),
+            Gate(self._app, backend, self._credentials),
             http=H11Protocol,
             interface="asgi3",
             ws="none",
@@ -138,15 +139,17 @@ class Connections:
         )
 
     async def run(self) -> None:
-        """Watch the callers' rights until cancelled. Then end all connections and requests."""
+        """Watch the callers' rights and draw pages until cancelled. Then end all connections."""
         try:
-            while True:
-                try:
-                    await self._credentials.run()
-                except Exception:  # a manager is worth more than its HTTP server
-                    log.exception("the check of callers' rights failed; their connections end")
-                self._abort_all()
-                await asyncio.sleep(1)
+            async with asyncio.TaskGroup() as parts:
+                parts.create_task(self._app.state.dashboard.run(), name="dashboard")
+                while True:
+                    try:
+                        await self._credentials.run()
+                    except Exception:  # a manager is worth more than its HTTP server
+                        log.exception("the check of callers' rights failed; their connections end")
+                    self._abort_all()
+                    await asyncio.sleep(1)
         finally:
             self._abort_all()
             for task in self._state.tasks:

@@ -108,7 +108,7 @@ class ManagerNode:
     ) -> None:
         journal, recovered = restored.journal, restored.recovered
         self._identity = identity
-        self._membership = membership
+        self.membership = self._membership = membership
         membership.follow(restored.view.members, recovered.conf, _position(restored.view))
         self._endpoint = endpoint
         self._journal = journal

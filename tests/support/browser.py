@@ -32,6 +32,7 @@ FLAGS = (
     "--disable-dev-shm-usage",
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--hide-scrollbars",
     "--font-render-hinting=none",
     "--remote-debugging-port=0",
 )

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshswarm import __version__
-from meshswarm.api.access import NotLoggedIn
+from meshswarm.api.access import NotLoggedIn, session_of
 from meshswarm.api.exchange import backend_of, status_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.peers import Peer
@@ -65,6 +65,7 @@ def page(
         "who": caller.name if caller else "",
         "cluster": settings.cluster.name if caller else "meshswarm",
         "manager": settings.node.name if caller else "",
+        "has_session": caller is not None and session_of(request) is not None,
         "now_ms": now_ms(),
     }
     return HTMLResponse(render(template, access, **frame | values), status, HEADERS)

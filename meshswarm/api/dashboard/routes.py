@@ -2,15 +2,13 @@
 
 from pathlib import Path
 
-from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Mount, Route
+from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
-from meshswarm.api.access import caller_of
-from meshswarm.api.dashboard import acting
-from meshswarm.api.dashboard.rendering import HEADERS, compile_templates, page, with_error_page
+from meshswarm.api.dashboard import acting, pages
+from meshswarm.api.dashboard.rendering import HEADERS, compile_templates
 
 
 class _Files(StaticFiles):
@@ -22,14 +20,10 @@ class _Files(StaticFiles):
         return response
 
 
-async def _front(request: Request) -> Response:
-    return page(request, caller_of(request), "base.html")
-
-
 compile_templates()  # this module loads in a thread
 
 ROUTES = (
-    Route("/ui/", with_error_page(_front)),  # sessions count only under /ui, and / leads here
+    *pages.ROUTES,
     *acting.ROUTES,
     Mount("/ui/static", _Files(directory=Path(__file__).parent / "static")),
 )

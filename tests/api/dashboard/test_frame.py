@@ -2,13 +2,15 @@
 
 import pytest
 
-from meshswarm.api.dashboard.buttons import node_button, scale_button, service_button
+from meshswarm.api.dashboard.buttons import node_button, service_button
 from meshswarm.api.dashboard.rendering import POLICY, TEMPLATES
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
 from tests.support.browser import browsing
+from tests.support.clusters_shown import calm
 from tests.support.http_api import on_socket, serving
 from tests.support.managers import managers
+from tests.support.stage import staged
 
 ADMIN = Access()
 SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",))
@@ -50,22 +52,19 @@ async def test_pages_and_files_carry_the_content_policy(tmp_path):
 
 @pytest.mark.browser
 async def test_a_button_shows_its_command_asks_and_posts_its_fields(tmp_path, chromium):
-    html = drawn(scale_button("Scale", "web", None, 2, "How many <replicas>?"))
     async with (
-        managers(tmp_path, count=1) as cluster,
-        serving(cluster.members[0]) as backend,
-        browsing(chromium, backend.settings.http_socket) as page,
+        staged(tmp_path) as stage,
+        browsing(chromium, stage.backend.settings.http_socket) as page,
     ):
+        stage.show(calm())
         await page.route("/ui/do/*", lambda one: one.fulfill(status=409, json={"message": "<no>"}))
-        await page.goto("/")
-        put = "async html => (await import('/ui/static/pieces.js')).putPieces(html)"
-        await page.evaluate(put, f'<div id="content">{html}</div>')
-        await page.hover("#content button")
-        assert "meshswarm service scale web=2" == await page.inner_text("#command")
-        await page.click("#content button")
-        await page.get_by_role("spinbutton", name="How many <replicas>?").fill("5")
-        assert "meshswarm service scale web=5" == await page.inner_text("#sure pre")
+        await page.goto("/ui/services/shop_db")
+        await page.get_by_role("button", name="Scale").hover()
+        assert "meshswarm service scale shop_db=1" == await page.inner_text("#command")
+        await page.get_by_role("button", name="Scale").click()
+        await page.get_by_role("spinbutton", name="How many replicas").fill("5")
+        assert "meshswarm service scale shop_db=5" == await page.inner_text("#sure pre")
         async with page.expect_request("/ui/do/service-scale") as posted:
             await page.keyboard.press("Enter")
-        assert "service=web&replicas=5" == (await posted.value).post_data
+        assert "service=shop_db&replicas=5" == (await posted.value).post_data
         await page.get_by_text("<no>").wait_for()

@@ -153,6 +153,7 @@ function search() {
   const live = new URL(document.body.dataset.live || "/", location);
   if (!live.searchParams.has("q")) return;
   const here = new URL(location);
+  for (const address of [live, here]) address.searchParams.delete("page");
   live.searchParams.set("q", byId("q").value);
   if (byId("q").value) here.searchParams.set("q", byId("q").value);
   else here.searchParams.delete("q");

@@ -1,0 +1,194 @@
+"""Follow the output of a service's tasks once, for all browsers that show it."""
+
+import asyncio
+import heapq
+import json
+import re
+import time
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from itertools import islice
+
+from meshswarm.answers import TaskLines
+from meshswarm.api.backend import LOCAL_ADMIN, Backend
+from meshswarm.api.dashboard.rendering import now_ms
+from meshswarm.api.dashboard.stream import SHARE_OF_TURN
+from meshswarm.errors import MeshswarmError, NotFound
+from meshswarm.ids import TaskId
+from meshswarm.model.task import Task, TaskState
+from meshswarm.reports.tasks import may_have_written
+from meshswarm.reports.wording import node_name
+from meshswarm.store.view import View
+
+MAX_TASKS = 12
+"""The tasks whose output one page shows: the live ones first, then the newest."""
+
+MAX_READERS = 240
+"""The tasks whose output a manager follows for all pages together."""
+
+TAIL = 50
+KEPT_LINES = 300
+MAX_LINE_CHARS = 2_000
+
+MAX_LINES_PER_S = 500
+"""A task that writes more is followed with gaps."""
+
+LOOK_S = 1.0
+"""The time between two looks for new tasks."""
+
+FLUSH_S = 0.25
+RETRY_S = 3.0
+
+_CONTROL = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]|[\x00-\x08\x0a-\x1f\x7f]")
+"""Colours and other commands for terminals."""
+
+
+class _Feed:
+    """The last lines of one service or replica, as JSON: time, replica, text, and kind."""
+
+    def __init__(self) -> None:
+        self.lines: deque[str] = deque(maxlen=KEPT_LINES)
+        self.count = 0
+        self.browsers: set[asyncio.Event] = set()
+        self.readers: dict[TaskId, asyncio.Task[None]] = {}
+        self.looked_at: object = None
+        """The tasks of the view at the last look."""
+        self.is_refused = False
+
+    def add(self, at_ms: int, replica: str, text: str, kind: str = "note") -> None:
+        shown = _CONTROL.sub("", text[:MAX_LINE_CHARS]) + "…" * (len(text) > MAX_LINE_CHARS)
+        self.lines.append(json.dumps([at_ms, replica, shown, kind]))
+        self.count += 1
+        for browser in self.browsers:
+            browser.set()
+
+
+class Logs:
+    """The logs that are open on one manager. Every role may read logs, so all share them."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._feeds: dict[tuple[str, str], _Feed] = {}
+        self._reading = 0
+        self._opened = asyncio.Event()
+
+    async def events(self, service: str, replica: str) -> AsyncGenerator[bytes, None]:
+        """Yield the last lines of the service or of one replica, and then new ones."""
+        feed, written = self._feeds.setdefault((service, replica), _Feed()), asyncio.Event()
+        feed.browsers.add(written)
+        self._opened.set()
+        try:
+            sent = 0
+            while True:
+                await self._backend.feed.turns.next(SHARE_OF_TURN)
+                written.clear()
+                fresh = islice(feed.lines, max(0, len(feed.lines) - (feed.count - sent)), None)
+                sent = feed.count
+                yield f"event: lines\ndata: [{','.join(fresh)}]\n\n".encode()
+                await written.wait()
+                await asyncio.sleep(FLUSH_S)
+        finally:
+            feed.browsers.remove(written)
+            if not feed.browsers:
+                del self._feeds[service, replica]
+                for reader in feed.readers.values():
+                    reader.cancel()
+
+    async def run(self) -> None:
+        """Start and end the readers of tasks, until cancelled."""
+        async with asyncio.TaskGroup() as readers:
+            while True:
+                self._opened.clear()
+                view = self._backend.view
+                due = {key: feed for key, feed in self._feeds.items() if self._is_due(feed, view)}
+                chosen = await asyncio.to_thread(_chosen_for, view, list(due)) if due else []
+                for feed, tasks in zip(due.values(), chosen, strict=True):
+                    if feed.browsers:
+                        self._follow(readers, feed, view, tasks)
+                        await self._backend.feed.turns.next(0.5)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_S if self._feeds else None):
+                        await self._opened.wait()
+
+    def _is_due(self, feed: _Feed, view: View) -> bool:
+        has_room = feed.is_refused and self._reading + MAX_TASKS <= MAX_READERS
+        return has_room or feed.looked_at is not view.tasks
+
+    def _follow(self, group: asyncio.TaskGroup, feed: _Feed, view: View, tasks: list[Task]) -> None:
+        """Make these the tasks that the feed reads, if the manager has room for them."""
+        feed.looked_at = view.tasks
+        for task_id in feed.readers.keys() - {task.id for task in tasks}:
+            feed.readers.pop(task_id).cancel()
+        fresh = [task for task in tasks if task.id not in feed.readers]
+        was_refused, feed.is_refused = feed.is_refused, self._reading + len(fresh) > MAX_READERS
+        if feed.is_refused and not was_refused:
+            limit = f"this manager follows {MAX_READERS} tasks for other pages, which is its limit"
+            feed.add(now_ms(), "", f"{limit}; use `meshswarm service logs`, or wait")
+        for task in () if feed.is_refused else fresh:
+            reading = self._read(feed, task, replica_name(view, task))
+            feed.readers[task.id] = group.create_task(reading, name=f"logs of {task.id}")
+            feed.readers[task.id].add_done_callback(self._count_end)
+            self._reading += 1
+
+    def _count_end(self, _: object) -> None:
+        self._reading -= 1
+
+    async def _read(self, feed: _Feed, task: Task, replica: str) -> None:
+        """Read a task's output to its end. After a break, go on behind the last line."""
+        client, since_ms, told = self._backend.client_of(LOCAL_ADMIN), None, ""
+        while True:
+            began_s, count = time.monotonic(), 0
+            try:
+                lines = client.task_logs(task.id, follow=True, tail=TAIL, since_ms=since_ms)
+                async with aclosing(lines) as chunks:
+                    async for chunk in chunks:
+                        await self._backend.feed.turns.next(SHARE_OF_TURN)
+                        since_ms, told = _add(feed, replica, chunk) + 1, ""
+                        if time.monotonic() - began_s >= 1:
+                            began_s, count = time.monotonic(), 0
+                        if (count := count + len(chunk.lines)) > MAX_LINES_PER_S:
+                            break
+                    else:
+                        return
+                problem = "it writes too fast for this page, so lines are left out"
+            except NotFound:
+                return  # the containers of tasks that ended long ago are removed
+            except MeshswarmError as error:
+                problem = f"its output cannot be read: {error.message}"
+            if problem != told:
+                feed.add(since_ms or now_ms(), replica, told := problem)
+            await asyncio.sleep(RETRY_S)
+
+
+def _add(feed: _Feed, replica: str, chunk: TaskLines) -> int:
+    """Add the last lines of a chunk to the feed, and return the time of its end."""
+    at_ms = chunk.at_ms or now_ms()
+    times = chunk.times or (None,) * len(chunk.lines)
+    for own_ms, text in zip(times[-KEPT_LINES:], chunk.lines[-KEPT_LINES:], strict=True):
+        at_ms = own_ms or at_ms
+        feed.add(at_ms, replica, text, chunk.stream)
+    return at_ms
+
+
+def replica_name(view: View, task: Task) -> str:
+    """Return the number of the task's slot, or its host in a global service."""
+    return str(task.slot or node_name(view, task.node_id))
+
+
+def chosen_tasks(view: View, service: str, replica: str) -> list[Task]:
+    """Return the tasks whose output is shown. Those that are lost with their hosts have none."""
+    service_id = view.service_ids.get(service)
+    ids = view.tasks_by_service.get(service_id, ()) if service_id else ()
+    tasks = (
+        task
+        for task in map(view.tasks.__getitem__, ids)
+        if may_have_written(task)
+        and task.status.state not in (TaskState.STARTING, TaskState.LOST)
+        and replica in ("", replica_name(view, task))
+    )
+    return heapq.nlargest(MAX_TASKS, tasks, lambda one: (one.is_live, one.created_at_ms, one.id))
+
+
+def _chosen_for(view: View, keys: list[tuple[str, str]]) -> list[list[Task]]:
+    return [chosen_tasks(view, *key) for key in keys]

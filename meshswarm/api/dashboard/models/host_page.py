@@ -1,0 +1,144 @@
+"""The page of one host: its answer, curves, tasks and facts."""
+
+from collections.abc import Iterator, Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.api.dashboard.buttons import Button, node_button
+from meshswarm.api.dashboard.models.hosts import (
+    Host,
+    HostList,
+    about_quorum,
+    fate_of_tasks,
+    host_list,
+    host_of,
+    hosts_of,
+)
+from meshswarm.api.dashboard.models.service_page import Fact, curves_of
+from meshswarm.api.dashboard.models.services import Tile, image_of
+from meshswarm.api.dashboard.models.survey import Scene, events_of
+from meshswarm.api.dashboard.models.usage import Curve, spark
+from meshswarm.api.dashboard.models.words import (
+    Age,
+    Part,
+    Sentence,
+    Stress,
+    Tone,
+    as_sentence,
+    counted,
+    listed,
+    service_link,
+)
+from meshswarm.control.volumes import held_by
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.reports.event_history import Event
+from meshswarm.reports.wording import size
+
+MAX_TASKS = 100
+"""The tasks that are listed, those in trouble first."""
+
+
+@frozen(kw_only=True)
+class TaskRow:
+    """A line in the list of a host's tasks."""
+
+    tile: Tile
+    image: str
+    detail: str
+    spark: str
+    memory: str
+
+
+@frozen(kw_only=True)
+class HostPage:
+    """What the page of a host shows."""
+
+    host: Host
+    says: Sequence[Sentence]
+    buttons: Sequence[Button]
+    curves: Sequence[Curve]
+    rows: Sequence[TaskRow]
+    hosts: HostList
+    facts: Sequence[Fact]
+    events: Sequence[Event]
+
+
+def host_page(scene: Scene, name: str) -> HostPage | None:
+    """Return the page of the host with this name; None if there is no such host."""
+    view = scene.survey.view
+    node = view.node_named(name)
+    if node is None:
+        return None
+    host, stats = host_of(scene, node), scene.usage.last.get(node.id)
+    shown = sorted(host.tiles, key=lambda tile: (tile.tone is Tone.OK, tile.has_moved))
+    series = scene.usage.nodes.get(node.id, ())
+    return HostPage(
+        host=host,
+        says=about_quorum(scene.quorum) or [*_says(scene, host)],
+        buttons=[*_buttons(node)],
+        curves=curves_of(series, *((stats.cpus, stats.memory_bytes) if stats else (0, 0))),
+        rows=[_row(scene, tile) for tile in shown[:MAX_TASKS]],
+        hosts=host_list(hosts_of(scene)),
+        facts=[fact for fact in _facts(scene, node) if any(fact.values)],
+        events=events_of(view, (), [node]),
+    )
+
+
+def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
+    node, view = host.node, scene.survey.view
+    lead: tuple[Part, ...] = (" is well, and leads." if host.role == "leader" else " is well.",)
+    rest = f"It has {counted(len(host.tiles), 'task')}." if host.tiles else "It has no tasks."
+    if host.is_down:
+        lead = (" has been ", Stress("down"), " for ", Age(node.since_ms), ".")
+        rest = fate_of_tasks([host])
+    elif host.word:
+        lead = (
+            (" is ", Stress(host.word), ".")
+            if host.tone is not Tone.OFF
+            else (f" is {host.word}.",)
+        )
+    yield Sentence(host.tone, (node.name, *lead), rest)
+    notes = (node.message, node.description.low_disk, *node.description.wire.problems)
+    yield from (Sentence(Tone.OK, (), as_sentence(note, view.node_ids)) for note in notes if note)
+    live = (tile.task for tile in host.tiles if tile.task.is_live)
+    if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):
+        its = "its volumes are" if len(held) == 1 else "their volumes are"
+        names = listed([service_link(name) for name in held])
+        yield Sentence(Tone.OK, (*names, f" cannot run elsewhere: {its} only here."))
+
+
+def _buttons(node: Node) -> Iterator[Button]:
+    if node.availability is not Availability.ACTIVE:
+        yield evolve(node_button("activate", "Activate: take tasks", node.name), is_advised=True)
+    elif node.state is not NodeState.DOWN:
+        yield node_button("pause", "Pause: nothing new", node.name)
+    if node.availability is not Availability.DRAIN:
+        question = f"Move all tasks off {node.name}?"
+        yield node_button("drain", "Drain: move all away", node.name, question)
+
+
+def _row(scene: Scene, tile: Tile) -> TaskRow:
+    task, view = tile.task, scene.survey.view
+    use = scene.usage.tasks.get(task.id)
+    notes = [task.status.message] if tile.tone in (Tone.WARN, Tone.MOVE) else []
+    if task.is_live and held_by(view, task):
+        notes.append("its volume is only here")
+    notes += task.status.published if tile.tone is Tone.OK else ()
+    return TaskRow(
+        tile=tile,
+        image=image_of(view.spec_of(task).task),
+        detail="; ".join(filter(None, notes)),
+        spark=spark(use),
+        memory=size(use.memory_bytes) if use else "",
+    )
+
+
+def _facts(scene: Scene, node: Node) -> Iterator[Fact]:
+    about, stats = node.description, scene.usage.last.get(node.id)
+    yield Fact("Role", [node.role.value])
+    yield Fact("Address", [node.address] if node.address else about.addresses[:1], is_code=True)
+    yield Fact("Labels", [f"{key}={value}" for key, value in sorted(node.labels.items())], True)
+    yield Fact("Disk", [f"{size(stats.free_bytes)} free"] if stats and stats.free_bytes else [])
+    engine = about.engine_version and f"Docker {about.engine_version}"
+    yield Fact("System", [", ".join(filter(None, (about.os, about.arch, engine)))])
+    yield Fact("Version", [about.meshswarm_version])

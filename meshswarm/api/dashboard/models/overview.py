@@ -1,0 +1,226 @@
+"""The overview: the answer in a sentence, then the services with their trouble on top."""
+
+from collections import Counter
+from collections.abc import Sequence
+from urllib.parse import urlencode
+
+from attrs import evolve, frozen
+
+from meshswarm.api.dashboard.models.hosts import (
+    MAX_IN_RAIL,
+    Host,
+    HostList,
+    about_hosts,
+    about_quorum,
+    host_list,
+    hosts_of,
+)
+from meshswarm.api.dashboard.models.services import Condition, ServiceState
+from meshswarm.api.dashboard.models.survey import Scene, Survey
+from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
+from meshswarm.api.dashboard.models.words import (
+    Age,
+    Part,
+    Sentence,
+    Stress,
+    Tone,
+    as_sentence,
+    counted,
+    listed,
+    service_link,
+)
+from meshswarm.control.mass_outage import tell_mass_outage
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import Reason
+from meshswarm.reports.event_history import Event
+
+MANY = 40
+"""With more services, the quiet ones are only counted for each stack."""
+
+MAX_ROWS = 100
+"""The services on one page."""
+
+MAX_BARS = 60
+
+NO_STACK = "-"
+"""Stands for the services outside all stacks. No stack can have this name."""
+
+SHARED = (Reason.NODE_DOWN, Reason.PULL_FAILED, Reason.DISK_FULL, Reason.RUNTIME_UNAVAILABLE)
+"""Services with one of these reasons have the same cause, even if their messages differ."""
+
+
+@frozen(kw_only=True)
+class Filter:
+    """Which services the list shows."""
+
+    show: str = ""
+    """A condition; empty for all."""
+    stack: str = ""
+    q: str = ""
+    """A part of the name, the image or a host."""
+    page: int = 1
+
+    def admits(self, state: ServiceState) -> bool:
+        """Return whether the service has the stack and the text. `show` is left to the caller."""
+        if self.stack and self.stack != (state.service.spec.stack or NO_STACK):
+            return False
+        text = self.q.strip().lower()
+        return not text or any(text in it.lower() for it in (state.name, state.image, *state.hosts))
+
+    def address(self, **changes: str | int) -> str:
+        """Return the address of the first page of this filter, with some values changed."""
+        values = {"show": self.show, "stack": self.stack, "q": self.q} | changes
+        query = urlencode({name: value for name, value in values.items() if value})
+        return f"/ui/?{query}" if query else "/ui/"
+
+
+@frozen(kw_only=True)
+class Overview:
+    """What the overview shows."""
+
+    says: Sequence[Sentence]
+    """The answer, then the lines below it."""
+    is_empty: bool
+    chosen: Filter
+    counts: Sequence[tuple[Condition, int]]
+    rows: Sequence[ServiceState]
+    more: int
+    """The number of rows on later pages."""
+    stacks: Sequence[tuple[str, int]]
+    """The number of quiet services in each stack, if `rows` leaves them out."""
+    hosts: HostList
+    use: Sequence[Curve]
+    memory: Sequence[float]
+    """In a large cluster, the share of memory in use of evenly chosen hosts, the fullest first."""
+    events: Sequence[Event]
+
+
+def overview(scene: Scene, chosen: Filter) -> Overview:
+    """Return the overview."""
+    survey, hosts = scene.survey, hosts_of(scene)
+    admitted = [state for state in survey.listed if chosen.admits(state)]
+    counts = Counter(state.condition for state in admitted)
+    rows = [state for state in admitted if chosen.show in ("", state.condition)]
+    stacks: Counter[str] = Counter()
+    if len(rows) > MANY and chosen == Filter(page=chosen.page):
+        quiet = [state for state in rows if state.condition is Condition.QUIET]
+        stacks.update(state.service.spec.stack or NO_STACK for state in quiet)
+        rows = rows[: len(rows) - len(quiet)]
+    end = chosen.page * MAX_ROWS
+    rows, more = rows[end - MAX_ROWS : end], max(0, len(rows) - end)
+    if rows and (first := rows[0]).button and first.condition.tone is not Tone.MOVE:
+        rows[0] = evolve(first, button=evolve(first.button, is_advised=True))
+    memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
+    return Overview(
+        says=about_quorum(scene.quorum) or answer(scene, hosts),
+        is_empty=not survey.listed and not survey.view.jobs,
+        chosen=chosen,
+        counts=[(one, counts[one]) for one in Condition if counts[one] or one == chosen.show],
+        rows=rows,
+        more=more,
+        stacks=sorted(stacks.items()),
+        hosts=host_list(hosts),
+        use=_use(scene.usage),
+        memory=memory[:: 1 + (len(memory) - 1) // MAX_BARS] if len(memory) > MAX_IN_RAIL else (),
+        events=survey.events,
+    )
+
+
+def flag(scene: Scene) -> tuple[Tone, str]:
+    """Return the worst news in two words, for the top line and the tab of every page."""
+    if scene.quorum.leader is None:
+        return (Tone.DOWN, "no majority") if scene.quorum.is_lost else (Tone.WARN, "no leader")
+    for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING):
+        if number := scene.survey.counts[condition]:
+            return condition.tone, f"{number:,} {condition}"
+    down = sum(node.state is NodeState.DOWN for node in scene.survey.view.nodes.values())
+    return (Tone.WARN, f"{counted(down, 'host')} down") if down else (Tone.OK, "")
+
+
+def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
+    """Return what is so, the worst first: services down, short or failing, hosts down, all well."""
+    survey = scene.survey
+    found = [
+        _about_services(survey, condition)
+        for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
+        if survey.counts[condition]
+    ]
+    of_hosts = about_hosts(hosts, scene.quorum)
+    if outage := tell_mass_outage(survey.view):
+        of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
+    if found:
+        return [evolve(found[0], rest=_the_others(survey)), *(of_hosts + found[1:])[:2]]
+    if of_hosts:
+        first = of_hosts[0]
+        details = [Sentence(Tone.OK, (), first.rest)] if first.rest else []
+        return [evolve(first, rest=_the_others(survey)), *details, *of_hosts[1:]]
+    if not survey.listed and not survey.view.jobs:
+        ready = counted(len(hosts), "host is", "hosts are")
+        return [Sentence(Tone.OK, ("Nothing runs here yet.",), f"{ready} ready.")]
+    changing = [state for state in survey.listed if state.condition is Condition.CHANGING]
+    if waiting := [state for state in changing if not state.serving and state.desired]:
+        names = listed([service_link(state.name) for state in waiting])
+        verb = " is starting." if len(waiting) == 1 else " are starting."
+        return [Sentence(Tone.MOVE, (*names, verb), _the_others(survey))]
+    runs = counted(len(survey.listed), "service runs", "services run")
+    found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'host')}.")]
+    if changing:
+        names = listed([service_link(state.name) for state in changing])
+        verb = " is changing." if len(changing) == 1 else " are changing."
+        found.append(Sentence(Tone.MOVE, (*names, verb)))
+    return found
+
+
+def _about_services(survey: Survey, condition: Condition) -> Sentence:
+    states = [state for state in survey.listed if state.condition is condition]
+    first = states[0]
+    if len(states) == 1:
+        return Sentence(condition.tone, (service_link(first.name), *predicate(first)))
+    lead: tuple[Part, ...] = (f"{len(states):,} services are ", Stress(condition.value))
+    if condition is Condition.SHORT:
+        lead += (" of replicas",)
+    causes = {(one.cause, "" if one.reason in SHARED else one.detail) for one in states}
+    if len(causes) > 1:
+        return Sentence(condition.tone, (*lead, "."))
+    cause = first.cause if first.reason is Reason.NODE_DOWN else first.cause.lower()
+    return Sentence(condition.tone, (*lead, f" for one reason: {cause.replace('Lost ', 'lost ')}."))
+
+
+def predicate(state: ServiceState) -> tuple[Part, ...]:
+    """Return the words that follow the name of a service in trouble."""
+    if state.condition is Condition.DOWN:
+        return " has been ", Stress("down"), " for ", Age(state.since_ms), "."
+    if state.condition is Condition.SHORT:
+        missing = counted(state.desired - state.serving, "replica")
+        return " has been ", Stress(f"{missing} short"), " for ", Age(state.since_ms), "."
+    return " ", Stress(state.verdict), "."
+
+
+def _the_others(survey: Survey) -> str:
+    """Return a sentence on the services that are fine."""
+    fine = sum(
+        state.condition is Condition.QUIET
+        or (state.condition is Condition.CHANGING and state.serving > 0)
+        for state in survey.listed
+    )
+    if not fine:
+        return ""
+    if fine == len(survey.listed):
+        return "Every service runs."
+    if sum(survey.counts[one] > 0 for one in Condition if one.tone in (Tone.DOWN, Tone.WARN)) > 1:
+        return f"{counted(fine, 'service is', 'services are')} well."
+    return "The other service runs." if fine == 1 else f"The other {fine:,} services run."
+
+
+def _use(usage: Usage) -> list[Curve]:
+    cpus = sum(stats.cpus for stats in usage.last.values())
+    memory = sum(stats.memory_bytes for stats in usage.last.values())
+    if not (usage.cluster and cpus and memory):
+        return []
+    last = usage.cluster[-1]
+    cores = [(one.at_ms, one.cores) for one in usage.cluster]
+    used = [(one.at_ms, one.memory_bytes) for one in usage.cluster]
+    return [
+        curve("Processor", percent(min(1, last.cores / cpus)), cores, cpus),
+        curve("Memory", percent(min(1, last.memory_bytes / memory)), used, memory),
+    ]

@@ -1,0 +1,287 @@
+"""The page of one service: its answer, rollout, replicas, curves, facts and events."""
+
+from collections.abc import Iterator, Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
+from meshswarm.api.dashboard.models.hosts import about_quorum
+from meshswarm.api.dashboard.models.overview import predicate
+from meshswarm.api.dashboard.models.replicas import Replica, explanation
+from meshswarm.api.dashboard.models.services import (
+    Condition,
+    ServiceState,
+    image_of,
+    replicas_of,
+    way_back,
+)
+from meshswarm.api.dashboard.models.survey import Scene, events_of
+from meshswarm.api.dashboard.models.usage import Curve, Series, cores_text, curve, spark
+from meshswarm.api.dashboard.models.words import (
+    Part,
+    Sentence,
+    Stress,
+    Tone,
+    as_sentence,
+)
+from meshswarm.control.why import summary_of
+from meshswarm.control.why_job import why_job
+from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Mode, Service
+from meshswarm.model.task import Health, Task, TaskState
+from meshswarm.network.traffic_report import virtual_addresses
+from meshswarm.reports.event_history import Event
+from meshswarm.reports.wording import node_name, size
+from meshswarm.store.view import View
+
+MAX_REPLICAS = 50
+"""The replicas that are listed, those in trouble first."""
+
+MAX_EXPLAINED = 10
+"""The replicas whose reasons are given in full. Each may cost a look at all nodes."""
+
+MAX_STEPS = 12
+"""A rollout of more replicas is one bar."""
+
+
+@frozen(kw_only=True)
+class ReplicaRow:
+    """A line in the list of replicas."""
+
+    replica: Replica
+    host: str
+    revision: str
+    detail: str
+    address: str
+    spark: str
+    memory: str
+    running: Task | None
+    """The task in which a terminal can be opened."""
+
+
+@frozen(kw_only=True)
+class Progress:
+    """How far a rollout is."""
+
+    done: int
+    total: int
+    policy: str
+    steps: Sequence[tuple[str, str]]
+    """`done`, `failed`, `now` or `later`, with words, for each replica; empty if there are many."""
+
+
+@frozen
+class Fact:
+    """A line of `What it is`."""
+
+    name: str
+    values: Sequence[str]
+    is_code: bool = False
+
+
+@frozen(kw_only=True)
+class ServicePage:
+    """What the page of a service shows."""
+
+    state: ServiceState
+    says: Sequence[Sentence]
+    buttons: Sequence[Button]
+    progress: Progress | None
+    rows: Sequence[ReplicaRow]
+    curves: Sequence[Curve]
+    facts: Sequence[Fact]
+    events: Sequence[Event]
+
+
+def service_page(scene: Scene, name: str) -> ServicePage | None:
+    """Return the page of the service with this name; None if there is no such service."""
+    view, now_ms = scene.survey.view, scene.survey.at_ms
+    service = view.service_named(name)
+    if service is None:
+        return None
+    state, replicas = scene.survey.states[service.id], replicas_of(view, service, now_ms)
+    shown = sorted(replicas, key=lambda one: (one.tone is Tone.OK, one.tone is not Tone.WARN))
+    limits, count = service.spec.task.limits, state.desired
+    series = scene.usage.services.get(service.id, ())
+    return ServicePage(
+        state=state,
+        says=about_quorum(scene.quorum) or [*_says(view, state, replicas, now_ms)],
+        buttons=_buttons(view, state),
+        progress=_progress(view, service, replicas),
+        rows=[
+            _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
+            for number, replica in enumerate(shown[:MAX_REPLICAS])
+        ],
+        curves=curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes),
+        facts=[fact for fact in _facts(view, service) if fact.values],
+        events=events_of(view, [state], ()),
+    )
+
+
+def curves_of(series: Series, cores: float, memory_bytes: int) -> list[Curve]:
+    """Return the curves of processor and memory, with these limits; 0 for none."""
+    cpu = memory = "not measured yet"
+    if series:
+        cpu = cores_text(series[-1].cores, cores)
+        limit = f" of {size(memory_bytes)}" if memory_bytes else ""
+        memory = size(series[-1].memory_bytes) + limit
+    return [
+        curve("Processor", cpu, [(one.at_ms, one.cores) for one in series], cores),
+        curve("Memory", memory, [(one.at_ms, one.memory_bytes) for one in series], memory_bytes),
+    ]
+
+
+def _says(
+    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
+) -> Iterator[Sentence]:
+    """Yield the answer, the cause of any trouble, and what else `why` has to say."""
+    service, tone = state.service, state.condition.tone
+    yield Sentence(
+        tone, (state.name, *_predicate(view, state, replicas)), _serving(state, replicas)
+    )
+    if tone in (Tone.DOWN, Tone.WARN):
+        yield Sentence(
+            Tone.OK, (Stress(state.cause + (":" if state.detail else ".")),), state.detail
+        )
+    slots = [replica.slot for replica in replicas]
+    broken = [replica.slot for replica in replicas if replica.tone is not Tone.OK]
+    lines = summary_of(view, service, slots, broken, 0, now_ms)[1:]  # the answer has the first
+    run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
+    if rollout is not None and rollout.phase.is_active and not rollout.failed:
+        del lines[:1]  # the bar of the rollout shows its progress
+    if run is not None and run.job_id is not None and run.job_id in view.jobs:
+        lines += why_job(view, view.jobs[run.job_id], now_ms).summary[:1]
+    if lines:
+        names = {*view.service_ids, *view.node_ids}
+        yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
+
+
+def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
+    if state.condition.tone in (Tone.DOWN, Tone.WARN):
+        return predicate(state)
+    rollout = view.rollouts.get(state.service.id)
+    if state.service.spec.mode.is_job:
+        return (f" is {state.detail}.",)
+    if rollout is not None and rollout.is_under_way:
+        way = "back to" if rollout.phase.goes_back else "to"
+        doing = "is paused on its way" if rollout.phase.is_paused else "is on its way"
+        return (f" {doing} {way} revision {rollout.revision}.",)
+    if state.condition is Condition.CHANGING:
+        return (" is changing." if state.serving else " is starting.",)
+    if not replicas:
+        return (" has no replicas.",)
+    return (" is well." if any(one.slot.live for one in replicas) else " has completed.",)
+
+
+def _serving(state: ServiceState, replicas: Sequence[Replica]) -> str:
+    serving = sum(one.serves and one.slot.live is not None for one in replicas)
+    if not serving or state.service.spec.mode.is_job:
+        return ""
+    if serving < state.desired:
+        return f"{serving:,} of {state.desired:,} {'serves' if serving == 1 else 'serve'}."
+    return "Its replica serves." if serving == 1 else f"All {serving:,} replicas serve."
+
+
+def _buttons(view: View, state: ServiceState) -> list[Button]:
+    service, name, stack = state.service, state.name, state.service.spec.stack
+    run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
+    if run is not None and run.job_id is not None:
+        return []
+    is_trouble = state.condition.tone in (Tone.DOWN, Tone.WARN)
+    found = [evolve(state.button, is_advised=is_trouble)] if state.button else []
+    if rollout is not None and rollout.is_under_way:
+        action = "resume" if rollout.phase.is_paused else "pause"
+        found.append(service_button(action, action.title(), name, stack))
+    if back := way_back(view, service):
+        found.append(evolve(back, question=f"{back.label}? This replaces the tasks of {name}."))
+    found.append(service_button("restart", "Restart", name, stack, f"Replace all tasks of {name}?"))
+    if service.spec.mode is Mode.REPLICATED:
+        question = f"How many replicas should {name} have?"
+        found.append(scale_button("Scale", name, stack, service.spec.replicas, question))
+    distinct: dict[tuple[str, str], Button] = {}
+    for button in found:
+        distinct.setdefault((button.verb, button.number), button)
+    return list(distinct.values())
+
+
+def _progress(view: View, service: Service, replicas: Sequence[Replica]) -> Progress | None:
+    rollout = view.rollouts.get(service.id)
+    if rollout is None or not rollout.is_under_way or not replicas:
+        return None
+    steps = []
+    for replica in replicas:
+        task = replica.task
+        host = node_name(view, task.node_id) if task and replica.slot.number else None
+        where = f"{replica.name} on {host}" if host else replica.name
+        if task is None or task.revision != rollout.revision:
+            steps.append(("later", where))
+        elif replica.tone is Tone.OK:
+            steps.append(("done", f"{where}, done"))
+        else:
+            kind = "now" if replica.tone is Tone.MOVE else "failed"
+            steps.append((kind, f"{where}, {replica.cause.lower()}"))
+    steps.sort(key=lambda step: ("done", "failed", "now", "later").index(step[0]))
+    return Progress(
+        done=sum(kind == "done" for kind, _ in steps),
+        total=len(steps),
+        policy=_policy(service.spec.rollback if rollout.phase.goes_back else service.spec.update),
+        steps=steps if len(steps) <= MAX_STEPS else (),
+    )
+
+
+def _policy(policy: UpdatePolicy) -> str:
+    pace = {0: "all at once", 1: "one at a time"}.get(policy.parallelism)
+    order = "new one first" if policy.order is UpdateOrder.START_FIRST else "old one stops first"
+    return f"{pace or f'{policy.parallelism} at a time'}, {order}"
+
+
+def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool) -> ReplicaRow:
+    view, task, slot = scene.survey.view, replica.task, replica.slot
+    revisions = [str(one.revision) for one in (*slot.stopping, *slot.surplus, task) if one]
+    use = scene.usage.tasks.get(task.id) if task else None
+    if replica.tone is not Tone.OK:
+        detail = explanation(view, service, replica, scene.survey.at_ms) if is_explained else ""
+        old = "the old task serves until then" if replica.serves and slot.surplus else ""
+        detail = "; ".join(filter(None, (detail, old)))
+    else:
+        assert task is not None, "a replica without a task is not well"
+        detail = "healthy" if task.status.health is Health.HEALTHY else task.status.state.label
+        if slot.dead and slot.dead[-1].status.state is TaskState.LOST:
+            detail += f"; came from {node_name(view, slot.dead[-1].node_id)}"
+    live = (one for one in reversed(slot.tasks) if one.is_live and replica.serves)
+    return ReplicaRow(
+        replica=replica,
+        host=node_name(view, task.node_id if task else slot.node_id) or "",
+        revision=" → ".join(dict.fromkeys(revisions)),
+        detail=detail,
+        address=min(task.addresses.values(), default="") if task else "",
+        spark=spark(use),
+        memory=size(use.memory_bytes) if use else "",
+        running=next((one for one in live if one.status.state is TaskState.RUNNING), None),
+    )
+
+
+def _facts(view: View, service: Service) -> Iterator[Fact]:
+    """Yield what the service is. The environment is left out, since it often holds passwords."""
+    spec, task = service.spec, service.spec.task
+    yield Fact("Image" if task.image else "Command", [image_of(task)], is_code=True)
+    yield Fact("Revision", [str(service.revision)])
+    yield Fact("Mode", [spec.mode.value] if spec.mode is not Mode.REPLICATED else [])
+    ports = [
+        f"{port.published or 'any'} → {port.inside} on {'every' if port.is_ingress else 'its'} host"
+        for port in task.ports
+    ]
+    yield Fact("Ports", ports)
+    yield Fact("Address", list(virtual_addresses(view, service).values()), is_code=True)
+    yield Fact("Networks", [use.name for use in task.networks])
+    yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
+    check = task.healthcheck
+    yield Fact("Health", [f"checked every {check.interval_s:g} s"] if check else [])
+    yield Fact("Update", [] if spec.mode.is_job else [_policy(spec.update)])
+    for name, amount in (("Limits", task.limits), ("Reserved", task.reservations)):
+        cores = amount.nano_cpus / 1e9
+        parts = [f"{cores:g} {'core' if cores == 1 else 'cores'}"] if cores else []
+        parts += [size(amount.memory_bytes)] if amount.memory_bytes else []
+        yield Fact(name, [f"{', '.join(parts)} each"] if parts else [])
+    yield Fact("Placement", [str(one) for one in task.constraints], is_code=True)
+    yield Fact("Needs", [dependency.service for dependency in spec.depends_on])

@@ -1,0 +1,272 @@
+"""Judge one service: its condition, the reason, the button that helps, and where its tasks are."""
+
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
+from enum import StrEnum
+
+from attrs import evolve, frozen
+
+from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_button, service_button
+from meshswarm.api.dashboard.models.replicas import Replica, explanation, replica_of
+from meshswarm.api.dashboard.models.words import Tone, counted
+from meshswarm.control.slot_steps import slots_wanted
+from meshswarm.ids import NodeId
+from meshswarm.model.job import RunPhase
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import Rollout, RolloutReason
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.reports.wording import node_name
+from meshswarm.store.view import View
+
+MAX_EVENTS = 10
+"""How many events a page shows."""
+
+LOST_BEFORE_MS = 60_000
+"""A task may be given up before its host counts as down. Earlier ones belong to another outage."""
+
+
+class Condition(StrEnum):
+    """How a service is, from the worst to the best."""
+
+    DOWN = "down"
+    """No replica serves, and one is in trouble."""
+    SHORT = "short"
+    """Some replicas serve, and another one is in trouble."""
+    FAILING = "failing"
+    """A run or a rollout has failed, or a replica keeps crashing."""
+    CHANGING = "changing"
+    QUIET = "quiet"
+
+    @property
+    def tone(self) -> Tone:
+        """The colour of the condition."""
+        return _TONES[self]
+
+
+_TONES = dict(zip(Condition, (Tone.DOWN, Tone.WARN, Tone.WARN, Tone.MOVE, Tone.OK), strict=True))
+
+
+@frozen
+class Tile:
+    """A task on the map of hosts."""
+
+    task: Task
+    tone: Tone
+    """OFF for a task of a host that is down."""
+    note: str = ""
+    has_moved: bool = False
+    """Whether the task is lost, and its successor is well on another host."""
+
+
+@frozen(kw_only=True, eq=False)
+class ServiceState:
+    """All that the lists know of a service. It stays the same object while nothing changes."""
+
+    service: Service
+    condition: Condition = Condition.QUIET
+    serving: int
+    desired: int
+    since_ms: int
+    verdict: str = ""
+    """For a failing service, the words after its name: `keeps crashing`."""
+    cause: str = ""
+    reason: Reason = Reason.NONE
+    detail: str = ""
+    button: Button | None = None
+    tiles: Mapping[NodeId, Sequence[Tile]]
+    hosts: Mapping[str, int]
+    """The number of live tasks on each host that is up, in the order of the names."""
+    recent: Sequence[Task]
+    """The tasks that changed last, the latest first."""
+
+    @property
+    def name(self) -> str:
+        """The full name."""
+        return self.service.spec.name
+
+    @property
+    def image(self) -> str:
+        """The image, or the command of a plain process."""
+        return image_of(self.service.spec.task)
+
+    @property
+    def changed_ms(self) -> int:
+        """When the last event happened."""
+        return max([self.service.updated_at_ms, *map(_changed_ms, self.recent[:1])])
+
+
+def image_of(spec: TaskSpec) -> str:
+    """Return the image without its digest, or the command of a plain process."""
+    return spec.image.partition("@")[0] if spec.image else " ".join(spec.command or ())
+
+
+def replicas_of(view: View, service: Service, now_ms: int) -> list[Replica]:
+    """Return the replicas that the service should have."""
+    return [replica_of(view, service, slot, now_ms) for slot in slots_wanted(view, service)]
+
+
+def state_of(view: View, service: Service, now_ms: int) -> ServiceState:
+    """Return the state of a service."""
+    replicas = replicas_of(view, service, now_ms)
+    tiles: dict[NodeId, list[Tile]] = {}
+    for replica in replicas:
+        for node_id, tile in _tiles(view, replica):
+            tiles.setdefault(node_id, []).append(tile)
+    up = (node_id for node_id in tiles if view.nodes[node_id].state is not NodeState.DOWN)
+    tasks = (task for replica in replicas for task in replica.slot.tasks)
+    state = ServiceState(
+        service=service,
+        serving=sum(replica.serves for replica in replicas),
+        desired=len(replicas),
+        since_ms=max((replica.since_ms for replica in replicas), default=service.updated_at_ms),
+        tiles=tiles,
+        hosts=dict(sorted((view.nodes[node_id].name, len(tiles[node_id])) for node_id in up)),
+        recent=heapq.nlargest(MAX_EVENTS, tasks, key=_changed_ms),
+    )
+    judge = _of_a_run if service.spec.mode.is_job else _of_a_service
+    return judge(view, state, replicas, now_ms)
+
+
+def _changed_ms(task: Task) -> int:
+    return task.status.since_ms or task.created_at_ms
+
+
+def _of_a_service(
+    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
+) -> ServiceState:
+    service = state.service
+    rollout = view.rollouts.get(service.id)
+    rollout = rollout if rollout and rollout.is_under_way else None
+    troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
+    if missing := [replica for replica in troubled if not replica.serves]:
+        times = [replica.since_ms for replica in missing]
+        condition = Condition.SHORT if state.serving else Condition.DOWN
+        state = evolve(state, condition=condition, since_ms=(min if state.serving else max)(times))
+        return _with_cause(view, state, missing[0], rollout, now_ms)
+    if troubled:
+        verdict = f"cannot start revision {service.revision}" if rollout else "keeps crashing"
+        since_ms = min(replica.since_ms for replica in troubled)
+        state = evolve(state, condition=Condition.FAILING, verdict=verdict, since_ms=since_ms)
+        return _with_cause(view, state, troubled[0], rollout, now_ms)
+    waiting = [replica for replica in replicas if replica.tone is Tone.MOVE]
+    if rollout is not None:
+        return _of_a_rollout(view, state, rollout, waiting)
+    if not waiting:
+        return state
+    detail = explanation(view, service, waiting[0], now_ms)
+    since_ms = min(replica.since_ms for replica in waiting)
+    return evolve(
+        state,
+        condition=Condition.CHANGING,
+        cause=waiting[0].cause,
+        detail=detail or f"{counted(len(waiting), 'replica is', 'replicas are')} not ready yet",
+        since_ms=since_ms,
+    )
+
+
+def _with_cause(
+    view: View, state: ServiceState, replica: Replica, rollout: Rollout | None, now_ms: int
+) -> ServiceState:
+    """Return the state with the trouble of this replica, and with the button that helps."""
+    service, button = state.service, None
+    name, stack = service.spec.name, service.spec.stack
+    is_new = rollout is not None and replica.task and replica.task.revision == rollout.revision
+    if replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
+        button = None  # only the host can help
+    elif is_new and (back := way_back(view, service)):
+        button = back
+    elif replica.reason is not Reason.NO_SUITABLE_NODE:
+        question = f"Replace all tasks of {name}?" if state.serving else ""
+        button = service_button("restart", "Try again", name, stack, question)
+    elif state.serving and not service.spec.mode.is_global:
+        button = scale_button(f"Scale to {state.serving}", name, stack, state.serving)
+    detail = explanation(view, service, replica, now_ms)
+    return evolve(state, cause=replica.cause, reason=replica.reason, detail=detail, button=button)
+
+
+def _of_a_rollout(
+    view: View, state: ServiceState, rollout: Rollout, waiting: Sequence[Replica]
+) -> ServiceState:
+    name, stack = state.name, state.service.spec.stack
+    state = evolve(state, since_ms=rollout.since_ms)
+    resume = service_button("resume", "Resume", name, stack)
+    if rollout.phase.is_paused and rollout.reason in (
+        RolloutReason.TASKS_FAILED,
+        RolloutReason.NO_PROGRESS,
+    ):
+        return evolve(
+            state,
+            condition=Condition.FAILING,
+            verdict=f"cannot start revision {rollout.revision}",
+            cause=f"Revision {rollout.revision} failed",
+            detail=rollout.message,
+            button=way_back(view, state.service) or resume,
+        )
+    cause = f"{'Back to revision' if rollout.phase.goes_back else 'Revision'} {rollout.revision}"
+    done = f"{rollout.well:,} of {state.desired:,}"
+    state = evolve(state, condition=Condition.CHANGING, cause=cause)
+    if rollout.phase.is_paused:
+        return evolve(state, detail=f"paused after {done}", button=resume)
+    step = "".join(f", {name}.{one.name} {one.cause.lower()}" for one in waiting[:1])
+    pause = service_button("pause", "Pause", name, stack)
+    return evolve(state, detail=f"{done} done{step}", button=pause)
+
+
+def _of_a_run(
+    view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
+) -> ServiceState:
+    """Return the state of a job's run. A run that is under way or complete is quiet."""
+    run, spec = view.runs[state.service.id], state.service.spec
+    state = evolve(state, since_ms=run.ended_at_ms or run.started_at_ms)
+    if run.phase is RunPhase.FAILED:
+        again = (
+            None if run.job_id else service_button("restart", "Run again", spec.name, spec.stack)
+        )
+        state = evolve(state, cause="Run failed", detail=run.message, button=again)
+        return evolve(state, condition=Condition.FAILING, verdict="has failed")
+    troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
+    if run.phase.is_over or not troubled:
+        return evolve(state, detail=run.phase.value)
+    state = _with_cause(view, state, troubled[0], None, now_ms)
+    return evolve(state, condition=Condition.FAILING, verdict="does not get on", button=None)
+
+
+def way_back(view: View, service: Service) -> Button | None:
+    """Return the button to the revision from before the last rollout; None if there is none."""
+    rollout = view.rollouts.get(service.id)
+    if rollout is None or rollout.phase.goes_back or rollout.stable_revision == service.revision:
+        return None
+    earlier = view.revisions[service.id].get(rollout.stable_revision)
+    if earlier is None:
+        return None
+    tag, present = _tag(earlier.task), _tag(service.spec.task)
+    target = tag if tag and tag != present and len(tag) <= 16 else f"revision {earlier.number}"
+    name, stack = service.spec.name, service.spec.stack
+    return rollback_button(f"Roll back to {target}", name, stack, earlier.number)
+
+
+def _tag(spec: TaskSpec) -> str:
+    return image_of(spec).rpartition("/")[2].partition(":")[2] if spec.image else ""
+
+
+def _tiles(view: View, replica: Replica) -> Iterator[tuple[NodeId, Tile]]:
+    """Yield the replica's tasks on hosts that are up, and its last one on each lost host."""
+    current, seen = replica.task, set()
+    for task in reversed(replica.slot.tasks):
+        node = view.nodes.get(task.node_id) if task.node_id else None
+        if node is None:
+            continue
+        status = task.status
+        if node.state is NodeState.DOWN:
+            is_lost = status.state is TaskState.LOST
+            is_recent = is_lost and status.since_ms >= node.since_ms - LOST_BEFORE_MS
+            if (is_recent or not status.state.is_terminal) and node.id not in seen:
+                seen.add(node.id)
+                goes_to = current.node_id if current and current.node_id != node.id else None
+                note = f"→ {node_name(view, goes_to)}" if goes_to else "waits"
+                yield node.id, Tile(task, Tone.OFF, note, bool(goes_to) and replica.serves)
+        elif task is current and (task.is_live or replica.tone is Tone.WARN):
+            yield node.id, Tile(task, replica.tone, replica.cause)
+        elif task.is_live:
+            yield node.id, Tile(task, Tone.OK, f"revision {task.revision}")

@@ -1,0 +1,147 @@
+"""Look at the whole cluster for all pages. After a change, judge only the services concerned."""
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TypeVar
+
+from attrs import Factory, frozen
+
+from meshswarm.api.dashboard.models.services import (
+    MAX_EVENTS,
+    Condition,
+    ServiceState,
+    Tile,
+    state_of,
+)
+from meshswarm.api.dashboard.models.usage import Usage
+from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.node import Node
+from meshswarm.model.service import Service
+from meshswarm.model.task import TaskState
+from meshswarm.reports.event_history import Event, node_past, service_past, task_past
+from meshswarm.store.view import View
+
+K = TypeVar("K")
+R = TypeVar("R")
+
+_RANKS = {condition: rank for rank, condition in enumerate(Condition)}
+
+
+@frozen(kw_only=True, eq=False)
+class Survey:
+    """The state of each service in one view."""
+
+    view: View = Factory(View)
+    at_ms: int = 0
+    states: Mapping[ServiceId, ServiceState] = Factory(dict)
+    listed: Sequence[ServiceState] = ()
+    """The services and the last run of each job: the worst first, then by name."""
+    counts: Mapping[Condition, int] = Factory(Counter)
+    tiles: Mapping[NodeId, Sequence[Tile]] = Factory(dict)
+    """The tasks of each host, by the names of their services."""
+    events: Sequence[Event] = ()
+    """The last events of the cluster, the latest first."""
+
+    @property
+    def is_calm(self) -> bool:
+        """Whether all is quiet. Otherwise the words of some service may change with time alone."""
+        return self.counts[Condition.QUIET] == len(self.listed)
+
+
+@frozen(kw_only=True)
+class Quorum:
+    """What the manager that draws the pages knows of the others."""
+
+    me: str
+    leader: str | None
+    voters: tuple[str, ...]
+    unreached: tuple[str, ...] = ()
+    """The voters to which this manager has no connection."""
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether too few managers are reached to elect a leader."""
+        return self.leader is None and 2 * len(self.unreached) >= len(self.voters)
+
+
+@frozen(eq=False)
+class Scene:
+    """Everything that pages are made from."""
+
+    survey: Survey
+    quorum: Quorum
+    usage: Usage = Factory(Usage)
+
+
+def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
+    """Return the survey of a view. Quiet services that have not changed keep their states."""
+    before = before or Survey()
+    concerned = set(_concerned(before, view))
+    states = {}
+    for service in view.sorted_services():
+        known = before.states.get(service.id)
+        is_kept = known and known.service is service and service.id not in concerned
+        states[service.id] = known if known and is_kept else state_of(view, service, now_ms)
+    tiles: dict[NodeId, list[Tile]] = {}
+    for state in states.values():
+        for node_id, some in state.tiles.items():
+            tiles.setdefault(node_id, []).extend(some)
+    listed = [state for state in states.values() if _is_listed(view, state.service)]
+    listed.sort(key=lambda state: _RANKS[state.condition])
+    newest = heapq.nlargest(MAX_EVENTS, listed, key=lambda state: state.changed_ms)
+    return Survey(
+        view=view,
+        at_ms=now_ms,
+        states=states,
+        listed=listed,
+        counts=Counter(state.condition for state in listed),
+        tiles=tiles,
+        events=events_of(view, newest, heapq.nlargest(MAX_EVENTS, view.nodes.values(), _last_ms)),
+    )
+
+
+def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node]) -> list[Event]:
+    """Return the last events of these services and nodes, the latest first.
+
+    With nodes, lost tasks are left out: they would hide the one event that explains them.
+    """
+    found = [event for node in nodes for event in node_past(node)]
+    for state in states:
+        own = {event.at_ms: event for event in service_past(view, state.service)}
+        found += own.values()  # a rollout stands for the revision with which it began
+        tasks = (one for one in state.recent if not nodes or one.status.state is not TaskState.LOST)
+        found += [list(task_past(view, task))[-1] for task in tasks]
+    found.sort(key=lambda event: event.name)
+    return heapq.nlargest(MAX_EVENTS, found, key=lambda event: event.at_ms)
+
+
+def _last_ms(node: Node) -> int:
+    return max([node.since_ms, *(event.at_ms for event in node.events[-1:])])
+
+
+def _is_listed(view: View, service: Service) -> bool:
+    run = view.runs.get(service.id)
+    job = view.jobs.get(run.job_id) if run and run.job_id else None
+    return run is None or job is None or run.number == job.runs
+
+
+def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:
+    """Yield the services whose states may differ although their own rows are the same."""
+    old = before.view
+    yield from (task.service_id for task in _differing(old.tasks, view.tasks))
+    yield from (rollout.service_id for rollout in _differing(old.rollouts, view.rollouts))
+    yield from (run.service_id for run in _differing(old.runs, view.runs))
+    nodes = {node.id for node in _differing(old.nodes, view.nodes)}
+    for node_id in nodes:
+        yield from (view.tasks[one].service_id for one in view.tasks_by_node.get(node_id, ()))
+    for service_id, state in before.states.items():
+        if state.condition is not Condition.QUIET or (nodes and state.service.spec.mode.is_global):
+            yield service_id
+
+
+def _differing(before: Mapping[K, R], after: Mapping[K, R]) -> Iterator[R]:
+    """Yield the rows that are new, changed or gone."""
+    if before is not after:
+        yield from (row for key, row in after.items() if before.get(key) is not row)
+        yield from (row for key, row in before.items() if key not in after)

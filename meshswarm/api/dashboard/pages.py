@@ -1,0 +1,97 @@
+"""Answer the requests for the live pages and for their streams."""
+
+from urllib.parse import urlencode
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from meshswarm.api.access import caller_of
+from meshswarm.api.dashboard.drawing import Kind, Subject
+from meshswarm.api.dashboard.live import Dashboard
+from meshswarm.api.dashboard.models.overview import Filter
+from meshswarm.api.dashboard.models.services import Condition
+from meshswarm.api.dashboard.rendering import Handler, page, with_error_page
+from meshswarm.api.dashboard.stream import event_stream
+from meshswarm.errors import Invalid, NotFound
+
+MAX_VALUE_CHARS = 256
+"""The longest value in the address of a page."""
+
+
+def _dashboard(request: Request) -> Dashboard:
+    """Return the manager's dashboard, if it has room for another page."""
+    dashboard: Dashboard = request.app.state.dashboard
+    dashboard.check_room()
+    return dashboard
+
+
+def _value(request: Request, name: str) -> str:
+    value: str = request.path_params.get(name) or request.query_params.get(name, "")
+    if len(value) > MAX_VALUE_CHARS:
+        raise Invalid(f"`{name}` may have {MAX_VALUE_CHARS} characters at most")
+    return value
+
+
+def _subject(request: Request, kind: Kind) -> Subject:
+    """Return what the caller asks to see. Raises `Invalid` for a filter that does not exist."""
+    access = caller_of(request).access
+    if kind in (Kind.SERVICE, Kind.HOST):
+        name, replica = _value(request, "name"), _value(request, "replica")
+        return Subject(kind=kind, access=access, name=name, replica=replica)
+    show, number = _value(request, "show"), _value(request, "page") or "1"
+    if show and show not in tuple(Condition):
+        raise Invalid(f"there is no filter {show!r}", hint=f"use one of {', '.join(Condition)}")
+    if not (number.isascii() and number.isdigit() and int(number) > 0):
+        raise Invalid(f"{number!r} is not the number of a page")
+    stack, text = _value(request, "stack"), _value(request, "q")
+    chosen = Filter(show=show, stack=stack, q=text, page=int(number))
+    return Subject(kind=kind, access=access, chosen=chosen)
+
+
+def _page_of(kind: Kind) -> Handler:
+    async def handle(request: Request) -> Response:
+        subject, dashboard = _subject(request, kind), _dashboard(request)
+        drawing, chosen = await dashboard.drawing(subject), subject.chosen
+        query = {"name": subject.name, "replica": subject.replica}
+        if not subject.name:
+            query = {"q": chosen.q, "show": chosen.show, "stack": chosen.stack}
+            query["page"] = str(chosen.page)
+        return page(
+            request,
+            caller_of(request),
+            "live.html",
+            200 if dashboard.knows(subject) else 404,
+            drawing=drawing,
+            title=subject.name or kind.value.title(),
+            nav="hosts" if kind in (Kind.HOSTS, Kind.HOST) else "overview",
+            search=chosen.q,
+            live=f"/ui/live/{kind.value}?{urlencode(query)}",
+        )
+
+    return with_error_page(handle)
+
+
+async def _live(request: Request) -> Response:
+    """Stream the changes of a page."""
+    name = request.path_params["kind"]
+    if name not in {kind.value for kind in Kind}:
+        raise NotFound("there is no such page")
+    subject = _subject(request, Kind(name))
+    return event_stream(_dashboard(request).events(subject))
+
+
+async def _logs(request: Request) -> Response:
+    """Stream the output of a service's tasks."""
+    subject = _subject(request, Kind.SERVICE)
+    return event_stream(_dashboard(request).logs.events(subject.name, subject.replica))
+
+
+ROUTES = (
+    Route("/ui/", _page_of(Kind.OVERVIEW)),  # sessions count only under /ui, and / leads here
+    Route("/ui/services/{name}", _page_of(Kind.SERVICE)),
+    Route("/ui/hosts", _page_of(Kind.HOSTS)),
+    Route("/ui/hosts/{name}", _page_of(Kind.HOST)),
+    Route("/ui/live/logs", _logs),
+    Route("/ui/live/{kind}", _live),
+)

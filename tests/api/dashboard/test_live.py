@@ -1,0 +1,131 @@
+"""The streams of the pages: what they share, what they send, and their limits."""
+
+import asyncio
+import json
+from contextlib import AsyncExitStack, aclosing
+
+import pytest
+from markupsafe import Markup
+
+from meshswarm.api.dashboard import drawing, live, logs
+from meshswarm.api.dashboard.drawing import Kind, Subject, drawing_of
+from meshswarm.model.access import Access
+from tests.support.clusters_shown import calm, troubled
+from tests.support.http_api import on_socket
+from tests.support.managers import until
+from tests.support.patience import PATIENCE_S
+from tests.support.stage import staged
+
+OVERVIEW = Subject(kind=Kind.OVERVIEW, access=Access())
+
+
+async def next_with(events, text):
+    """Return the data of the next event that has this text."""
+    async with asyncio.timeout(PATIENCE_S):
+        while text not in (event := (await anext(events)).decode()):
+            pass
+    return json.loads(event.partition("data: ")[2])
+
+
+def test_a_change_names_the_parts_that_a_browser_has():
+    def html(second):
+        return (
+            f'<!--part--><p id="a">1</p><!--/part--><!--part--><p id="b">{second}</p><!--/part-->'
+        )
+
+    first = drawing_of(Markup(), html(2), None)
+    assert first is drawing_of(Markup(), html(2), first)
+    change = json.loads(drawing_of(Markup(), html(3), first).change.partition(b"data: ")[2])
+    assert '<div id="content"><template data-same="a"></template>\n<p id="b">3</p></div>' == change
+
+
+async def test_browsers_share_one_drawing_and_a_slow_one_gets_the_whole_page(tmp_path, monkeypatch):
+    drawn = []
+    monkeypatch.setattr(live, "drawn", lambda *args: drawn.append(1) or drawing.drawn(*args))
+    async with (
+        staged(tmp_path) as stage,
+        on_socket(stage.backend) as http,
+        AsyncExitStack() as ends,
+    ):
+        await http.get("/healthz")
+        stage.show(calm())
+        slow, *quick = [
+            await ends.enter_async_context(aclosing(stage.dashboard.events(OVERVIEW)))
+            for _ in range(20)
+        ]
+        for events in (slow, *quick):
+            await next_with(events, "All is well")
+        stage.show(troubled())
+        for events in quick:
+            assert 'data-same="svc-shop_db"' in await next_with(events, "1 down")
+        assert 2 == len(drawn)
+        stage.show(calm())
+        await next_with(quick[0], "All is well")
+        assert "data-same" not in await next_with(slow, "All is well")
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "words"),
+    [
+        ("/ui/?show=sad", 400, "There is no filter"),
+        ("/ui/?page=-1", 400, "is not the number of a page"),
+        ("/ui/?q=" + "x" * 257, 400, "256 characters at most"),
+        ("/ui/hosts/%3Cb%3E", 404, "There is no host &lt;b&gt;."),
+        ("/ui/live/other", 404, "there is no such page"),
+    ],
+)
+async def test_a_wrong_address_is_refused_in_words(tmp_path, path, status, words):
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        answer = await http.get(path)
+        assert (status, True) == (answer.status_code, words in answer.text)
+
+
+async def test_pages_beyond_the_limit_are_refused_until_one_is_closed(tmp_path, monkeypatch):
+    monkeypatch.setattr(live, "MAX_BROWSERS", 1)
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        async with http.stream("GET", "/ui/live/top"):
+            await until(lambda: stage.dashboard._browsers == 1)
+            assert 503 == (await http.get("/ui/")).status_code
+        await until(lambda: not stage.dashboard._channels)
+        assert 200 == (await http.get("/ui/")).status_code
+
+
+async def test_a_bug_in_one_page_is_logged_and_leaves_the_others(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(drawing, "host_map", lambda *_: 1 / 0)
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        stage.show(calm())
+        assert "This page cannot be drawn." in (await http.get("/ui/hosts")).text
+        assert "All is well." in (await http.get("/ui/")).text
+        assert "ZeroDivisionError" in caplog.text
+
+
+async def test_logs_are_read_once_within_limits_and_no_longer_than_shown(tmp_path, monkeypatch):
+    monkeypatch.setattr(logs, "MAX_READERS", 4)
+    monkeypatch.setattr(logs, "MAX_TASKS", 4)
+    monkeypatch.setattr(logs, "FLUSH_S", 0)
+    monkeypatch.setattr(logs, "LOOK_S", 0.01)
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(calm())
+        stage.written = ["\x1b[31mred\x1b[0m" + "x" * 3_000]
+        open_ = stage.dashboard.logs.events
+        async with aclosing(open_("shop_api", "2")) as other:
+            async with (
+                aclosing(open_("shop_web", "")) as one,
+                aclosing(open_("shop_web", "")) as two,
+            ):
+                for events in (one, two):
+                    assert "red" + "x" * 1_988 + "…" == (await next_with(events, "red"))[0][2]
+                assert 4 == stage.following
+                await next_with(other, "which is its limit")
+            assert ["2"] == [line[1] for line in await next_with(other, "red")]
+        await until(lambda: stage.following == 0)
+
+
+async def test_a_task_that_floods_its_log_is_followed_with_gaps(tmp_path):
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(calm())
+        stage.written = ["line"] * 5_000
+        async with aclosing(stage.dashboard.logs.events("shop_db", "")) as events:
+            assert logs.KEPT_LINES == len(await next_with(events, "lines are left out"))

@@ -1,0 +1,86 @@
+"""Every page in every state, in Chromium: its answer, and that it fits the screen.
+
+`python3 tools/run.py screenshots` sets $SCREENSHOTS, and gets a picture of each.
+"""
+
+import os
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+from playwright.async_api import expect
+
+from meshswarm.api.dashboard.rendering import now_ms
+from tests.support.browser import DESK, PHONE, browsing
+from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
+from tests.support.stage import staged
+
+pytestmark = pytest.mark.browser
+
+RACKS = evolve(LED, leader="rack1-01", voters=tuple(f"rack1-0{n}" for n in range(1, 6)))
+
+STATES = (
+    (empty, LED, {"empty": ("/ui/", "Nothing runs here yet. 5 hosts are ready.")}),
+    (
+        calm,
+        LED,
+        {
+            "calm": ("/ui/", "All is well. 14 services run on 5 hosts."),
+            "calm-hosts": ("/ui/hosts", "All 5 hosts are up. They have 25 tasks."),
+        },
+    ),
+    (calm, LOST, {"no-majority": ("/ui/", "There is no majority: 1 of 3 managers answers.")}),
+    (
+        troubled,
+        LED,
+        {
+            "overview": ("/ui/", "media_thumbs has been down for 4 minutes. The other 13 services"),
+            "service": ("/ui/services/shop_web", "is on its way to revision 8. All 4 replicas"),
+            "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for 4"),
+            "hosts": ("/ui/hosts", "ago. 4 of 5 hosts are up."),
+            "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
+            "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
+            "missing": ("/ui/services/gone", "There is no service gone."),
+        },
+    ),
+    (
+        large,
+        RACKS,
+        {
+            "large": ("/ui/", "3 services are down for one reason: pull failed."),
+            "large-hosts": ("/ui/hosts", "rack2-07 and rack2-08 went down 2 minutes ago."),
+        },
+    ),
+)
+
+OVERFLOW = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
+PAPER = "getComputedStyle(document.body).backgroundColor"
+LOOKS = (
+    ("", DESK, "light", "rgb(255, 255, 255)"),
+    ("-dark", DESK, "dark", "rgb(18, 20, 22)"),
+    ("-phone", PHONE, "light", "rgb(255, 255, 255)"),
+    ("-manual", {"width": 1280, "height": 600}, "light", "rgb(255, 255, 255)"),
+)
+
+
+async def test_each_page_begins_with_its_answer_and_fits_desk_and_phone(tmp_path, chromium):
+    folder = os.environ.get("SCREENSHOTS")
+    async with (
+        staged(tmp_path) as stage,
+        browsing(chromium, stage.backend.settings.http_socket) as page,
+    ):
+        stage.written = ["GET /cart 200 11 ms", "GET /healthz 200 1 ms"]
+        for sketch, quorum, pages in STATES:
+            stage.show(sketch(now_ms()), quorum, rounds=60 if folder else 2)
+            for name, (path, answer) in pages.items():
+                await page.goto(path)
+                await expect(page.locator("#head h1")).to_contain_text(answer)
+                if name == "service":
+                    await page.locator("#log div").first.wait_for()
+                for look, size, scheme, paper in LOOKS:
+                    await page.set_viewport_size(size)
+                    await page.emulate_media(color_scheme=scheme)
+                    assert [0, paper] == await page.evaluate(f"[{OVERFLOW}, {PAPER}]"), name + look
+                    if folder:
+                        file = Path(folder, f"{name}{look}.png")
+                        await page.screenshot(path=file, full_page=look != "-manual")

@@ -1,0 +1,265 @@
+"""What the pages say of a view."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.answers import NodeStats, TaskStats
+from meshswarm.api.dashboard.models import host_map as maps
+from meshswarm.api.dashboard.models import usage as usages
+from meshswarm.api.dashboard.models.host_page import host_page
+from meshswarm.api.dashboard.models.overview import Filter, flag, overview
+from meshswarm.api.dashboard.models.service_page import service_page
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
+from meshswarm.api.dashboard.models.usage import Usage, curve, with_round
+from meshswarm.model.job import Run, RunPhase
+from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.rollout import RolloutPhase, RolloutReason
+from meshswarm.model.service import Mode
+from meshswarm.model.task import DesiredState, Health, Reason, TaskState
+from tests.support.builders import NOW_MS
+from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
+from tests.support.shop import Shop
+
+
+def scene(sketch, quorum=LED):
+    return Scene(surveyed(sketch.view(), NOW_MS), quorum)
+
+
+def says(sketch, quorum=LED):
+    return [str(one) for one in overview(scene(sketch, quorum), Filter()).says]
+
+
+def row(sketch):
+    """Condition, cause, detail and command of the first row of the overview."""
+    first = overview(scene(sketch), Filter()).rows[0]
+    return first.condition, first.cause, first.detail, first.button and first.button.command
+
+
+def with_web(hosts="attic desk", **fields):
+    home = empty()
+    return home, home.service("web", "web:1", hosts, **fields)
+
+
+def crash(home, web, times, state=TaskState.RUNNING, **fields):
+    """Let the first replica fail, and give it its next task."""
+    home.end(home.live(web)[0], TaskState.FAILED, 3, Reason.EXITED, "exit code 1: no database")
+    home.task(web, 1, "attic", state, age_s=1, attempt=times, **fields)
+
+
+def test_the_worst_news_is_the_answer_and_the_next_is_below_it():
+    assert says(troubled()) == [
+        "media_thumbs has been down for AGE. The other 13 services run.",
+        "garage went down AGE ago. Its 5 tasks already run elsewhere. "
+        "The majority now needs attic and cellar.",
+    ]
+    assert says(troubled(), LOST)[0].startswith("There is no majority: 1 of 3 managers answers.")
+    assert says(troubled(), evolve(LED, leader=None))[0].startswith("The managers have no leader.")
+
+
+def test_a_lost_host_is_the_answer_if_every_service_runs():
+    home = calm()
+    home.lose("shed", 30, ["desk"])
+    assert says(home) == [
+        "shed went down AGE ago. Every service runs.",
+        "Its 5 tasks already run elsewhere.",
+    ]
+    assert ("warn", "1 host down") == flag(scene(home))
+
+
+def test_services_with_one_cause_name_it_and_others_are_only_counted():
+    home = calm()
+    home.lose("garage", 30)
+    assert says(home)[0].startswith("2 services are down for one reason: garage is down.")
+    home.reject(home.rows["id-shop_db"], Reason.MOUNT_FAILED, "no such path", 9)
+    assert "3 services are down. 8 services are well." == says(home)[0]
+
+
+def test_a_wait_is_not_a_failure():
+    home, web = with_web("", replicas=1)
+    home.task(web, 1, "desk", TaskState.PREPARING, reason=Reason.PULLING_IMAGE, message="3 of 9 MB")
+    assert ("changing", "Pulls its image", "3 of 9 MB", None) == row(home)
+    assert (["web is starting."], ("ok", "")) == (says(home), flag(scene(home)))
+
+
+def test_a_crashed_replica_has_its_last_words_and_its_next_start():
+    home, web = with_web()
+    crash(home, web, 3, TaskState.READY, desired=DesiredState.READY, not_before_ms=NOW_MS + 4_000)
+    detail = "exit code 1: no database; starts in 4 s, as attempt 4"
+    assert ("short", "Exited", detail, "meshswarm service restart web") == row(home)
+
+
+@pytest.mark.parametrize(
+    ("times", "answer"),
+    [(1, "All is well. 1 service runs on 5 hosts."), (2, "web keeps crashing.")],
+)
+def test_a_replica_that_runs_between_crashes_is_not_well(times, answer):
+    home, web = with_web()
+    crash(home, web, times)
+    assert [answer] == says(home)
+
+
+def test_an_unhealthy_replica_does_not_serve():
+    home, web = with_web("attic", replicas=2)
+    home.task(web, 2, "desk", health=Health.UNHEALTHY)
+    assert ("short", "Unhealthy", "its health is unhealthy") == row(home)[:3]
+
+
+def test_replicas_without_room_offer_the_number_that_fits():
+    home, web = with_web(replicas=3)
+    home.task(web, 3, reason=Reason.NO_SUITABLE_NODE, message="5 nodes lack memory")
+    command = "meshswarm service scale web=2"
+    assert ("short", "No host fits", "5 nodes lack memory", command) == row(home)
+
+
+def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
+    home, web = with_web()
+    paused = {"phase": RolloutPhase.PAUSED, "message": "1 task failed"}
+    home.roll(web, "web:2", 60, reason=RolloutReason.TASKS_FAILED, **paused)
+    command = "meshswarm service rollback web --to 1"
+    assert ("failing", "Revision 2 failed", "1 task failed", command) == row(home)
+    home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
+    command = "meshswarm service resume web"
+    assert ("changing", "Revision 2", "paused after 0 of 2", command) == row(home)
+
+
+def test_a_job_is_quiet_unless_its_run_has_failed():
+    home, job = with_web("attic", mode=Mode.REPLICATED_JOB)
+    home.rows["run"] = run = Run(service_id=job.id, started_at_ms=NOW_MS)
+    assert ("quiet", "", "running", None) == row(home)
+    home.rows["run"] = evolve(run, phase=RunPhase.FAILED, message="2 slots failed")
+    assert ("failing", "Run failed", "2 slots failed") == row(home)[:3]
+    assert ["web has failed."] == says(home)
+
+
+@pytest.mark.parametrize(
+    ("chosen", "names"),
+    [
+        (Filter(show="down"), ["media_thumbs"]),
+        (Filter(q=" POSTGRES"), ["media_photos-db", "shop_db"]),
+        (Filter(q="shed", stack="edge"), ["edge_dns", "edge_proxy"]),
+        (Filter(stack="-"), []),
+        (Filter(page=2), []),
+    ],
+)
+def test_filters_choose_by_condition_stack_name_image_and_host(chosen, names):
+    assert names == [one.name for one in overview(scene(troubled()), chosen).rows]
+
+
+def test_many_quiet_services_are_counted_and_can_be_paged_through():
+    racks = scene(large())
+    first = overview(racks, Filter())
+    assert (6, 294) == (len(first.rows), sum(count for _, count in first.stacks))
+    assert [True] + [False] * 5 == [one.button.is_advised for one in first.rows]
+    pages = [overview(racks, Filter(show="quiet", page=number)) for number in (1, 2, 3)]
+    assert [(100, 194), (100, 94), (94, 0)] == [(len(one.rows), one.more) for one in pages]
+
+
+def test_a_survey_keeps_the_states_of_services_that_have_not_changed():
+    home = calm()
+    before = surveyed(home.view(), NOW_MS)
+    home.lose("garage", 5)
+    after = surveyed(home.view(), NOW_MS, before)
+    judged = {one.name for one in after.listed if one is not before.states[one.service.id]}
+    assert {"edge_metrics", "home_mqtt", "media_photos", "shop_api", "shop_cache"} == judged
+
+
+def test_a_survey_that_follows_real_rollouts_equals_a_new_one():
+    shop, survey, seen = Shop(), None, set()
+
+    def compare():
+        nonlocal survey
+        survey = surveyed(shop.view, shop.view.clock_ms, survey)
+        pages = [
+            (str(page.says), page.rows, page.progress, page.buttons, page.events, dict(one.tiles))
+            for one in (survey, surveyed(shop.view, shop.view.clock_ms))
+            if (page := service_page(Scene(one, LED), shop.web.spec.name))
+        ]
+        assert pages[0] == pages[1]
+        seen.add(survey.listed[0].condition)
+        return False
+
+    shop.deploy("1")
+    shop.until(lambda: compare() or shop.running() == [1, 1, 1])
+    shop.deploy("2")
+    shop.until(lambda: compare() or shop.is_at(RolloutPhase.COMPLETED))
+    assert {"changing", "quiet"} == seen
+
+
+def test_the_page_of_a_service_has_its_rollout_replicas_and_buttons():
+    page = service_page(scene(troubled()), "shop_web")
+    assert ["done", "done", "now", "later"] == [kind for kind, _ in page.progress.steps]
+    assert [("2", "7 → 8"), ("1", "8"), ("3", "7"), ("4", "8")] == [
+        (one.replica.name, one.revision) for one in page.rows
+    ]
+    assert 7 == page.rows[0].running.revision
+    assert ["Pause", "Roll back to 3.8.0", "Restart", "Scale"] == [b.label for b in page.buttons]
+
+
+def test_a_service_does_not_show_its_environment():
+    home, _ = with_web(environment={"PASSWORD": "hunter2"})
+    assert "hunter2" not in str(service_page(scene(home), "web").facts)
+
+
+def test_a_lost_host_shows_where_its_tasks_went_and_which_wait():
+    home = calm()
+    home.lose("garage", 30, ["desk"])
+    home.lose("cellar", 9)
+    columns = {one.host.node.name: one for one in maps.host_map(scene(home)).groups[0][1]}
+    assert {"→ desk"} == {tile.note for tile, _ in columns["garage"].tiles}
+    assert {"waits"} == {tile.note for tile, _ in columns["cellar"].tiles}
+    assert "cellar has been down for AGE. 6 tasks wait." == str(
+        host_page(scene(home), "cellar").says[0]
+    )
+
+
+def test_a_crowded_map_keeps_trouble_and_what_is_searched(monkeypatch):
+    monkeypatch.setattr(maps, "MAX_HOSTS", 3)
+    monkeypatch.setattr(maps, "MAX_CELLS", 6)
+    racks = scene(large())
+    drawn = maps.host_map(racks)
+    columns = [one for _, some in drawn.groups for one in some]
+    assert ["rack1-02", "rack2-07", "rack2-08"] == [one.host.node.name for one in columns]
+    assert (57, ["warn", "ok"]) == (drawn.more, [tile.tone for tile, _ in columns[0].tiles])
+    assert "rack3-20" == maps.host_map(racks, "rack3-20").groups[-1][1][0].host.node.name
+
+
+@pytest.mark.parametrize(
+    ("change", "answer", "verbs"),
+    [
+        ({}, "is well.", ["pause", "drain"]),
+        ({"availability": Availability.PAUSE}, "is paused.", ["activate", "drain"]),
+        ({"availability": Availability.DRAIN}, "is draining.", ["activate"]),
+        ({"state": NodeState.SUSPECT}, "is silent.", ["pause", "drain"]),
+        ({"state": NodeState.SUSPECT, "restart_ms": 9}, "is restarting.", ["pause", "drain"]),
+    ],
+)
+def test_the_page_of_a_host_says_its_state_and_offers_the_other_ones(change, answer, verbs):
+    home, _ = with_web()
+    home.nodes["desk"] = evolve(home.nodes["desk"], **change)
+    page = host_page(scene(home), "desk")
+    assert f"desk {answer} It has 1 task." == str(page.says[0])
+    assert [f"node-{verb}" for verb in verbs] == [button.verb for button in page.buttons]
+
+
+def test_curves_come_from_pairs_of_measurements_and_keep_one_hour():
+    home, web = with_web("desk")
+    view, task_id, usage = home.view(), home.live()[0].id, Usage()
+    for second in range(0, 4_000, 10):
+        used = TaskStats(cpu_ns=second * 10**9 // 2, memory_bytes=70, pids=1)
+        stats = NodeStats(
+            at_ns=second * 10**9,
+            cpus=8,
+            busy_ns=2 * second * 10**9,
+            memory_bytes=1_000,
+            memory_used_bytes=400,
+            tasks={task_id: used},
+        )
+        usage = with_round(usage, view, {"id-desk": stats}, [web.id], second * 1_000)
+    series = usage.services[web.id]
+    assert ((0.25, 0.4), (None, None)) == (usage.shares("id-desk"), usage.shares("id-shed"))
+    assert (usages.MAX_SAMPLES, (3_990_000, 0.5, 70)) == (len(series), series[-1])
+    assert 390_000 <= series[0].at_ms < 450_000
+
+
+def test_a_young_curve_begins_at_the_right_and_stays_below_its_limit():
+    assert "50.0,75.0 100.0,0.0" == curve("", "", [(0, 1), (30_000, 9)], limit=4).points
