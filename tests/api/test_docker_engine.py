@@ -2,7 +2,8 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+import ssl
+from contextlib import asynccontextmanager, suppress
 
 import h11
 import httpx2
@@ -10,6 +11,7 @@ import pytest
 
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
+from tests.api.test_tls import certificate_of_ops, trusting
 from tests.support.http_api import (
     ENGINE_SOCKET,
     free_address,
@@ -18,7 +20,7 @@ from tests.support.http_api import (
     on_socket,
     serving,
 )
-from tests.support.managers import idle_service, managers, until
+from tests.support.managers import OPS_PEER, idle_service, managers, until
 
 VERSIONS = {"Version": "20.10.24", "ApiVersion": "1.41", "MinAPIVersion": "1.30"}
 EVENTS = b'{"Type":"node","scope":"swarm"}\n{"Type":"container","scope":"local"}\n'
@@ -83,13 +85,13 @@ class FakeEngine:
 async def with_engine(tmp_path, **http):
     engine = FakeEngine()
     async with (
-        managers(tmp_path, count=1) as cluster,
+        managers(tmp_path, count=1, clients=(OPS_PEER,)) as cluster,
         serving(cluster.members[0], **http) as backend,
         await asyncio.start_unix_server(
             engine.serve, backend.settings.node.data_dir / ENGINE_SOCKET
         ),
     ):
-        yield cluster.members[0], backend, engine
+        yield cluster, backend, engine
         await until(lambda: engine.open == 0)
 
 
@@ -141,12 +143,39 @@ async def test_an_attached_client_gets_output_after_the_end_of_its_input(tmp_pat
         writer.close()
 
 
+async def test_over_tls_too_the_output_goes_on_after_the_end_of_the_input(tmp_path):
+    async def through(step):
+        """Repeat a step of TLS until it has all its input."""
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                return step()
+            writer.write(outgoing.read())
+            incoming.write(piece) if (piece := await reader.read(1 << 16)) else incoming.write_eof()
+
+    address, incoming, outgoing = free_address(), ssl.MemoryBIO(), ssl.MemoryBIO()
+    async with with_engine(tmp_path, listen=address) as (cluster, _, _):
+        context = trusting(await certificate_of_ops(cluster, tmp_path / "tls"), tmp_path / "tls")
+        tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+        reader, writer = await asyncio.open_connection(*address.split(":"))
+        await through(tls.do_handshake)
+        tls.write(b"POST /containers/a/attach HTTP/1.1\r\nHost: docker\r\n" + UPGRADE + b"\r\n")
+        heard = b""
+        while not heard.endswith(b"hello "):
+            heard += await through(tls.read)
+        tls.write(b"input")
+        with pytest.raises(ssl.SSLWantReadError):
+            tls.unwrap()  # sends close_notify, as Go's CloseWrite does
+        assert b"INPUT" == await through(tls.read)
+        writer.close()
+
+
 async def test_only_admins_reach_the_engine_and_it_never_sees_their_token(tmp_path):
     address = free_address()
     async with (
-        with_engine(tmp_path, listen=address) as (manager, _, _),
+        with_engine(tmp_path, listen=address) as (cluster, _, _),
         httpx2.AsyncClient(base_url=f"http://{address}", trust_env=False) as http,
     ):
+        manager = cluster.members[0]
         for role in AccessRole:
             client = await new_client(manager, role.value, Access(role=role))
             token = await new_secret(manager, client, CredentialKind.TOKEN)
@@ -185,13 +214,13 @@ async def test_without_an_engine_its_calls_fail_clearly_and_the_rest_works(
 
 async def test_events_of_the_engine_join_ours_but_not_those_of_its_own_swarm(tmp_path):
     async with (
-        with_engine(tmp_path) as (manager, backend, _),
+        with_engine(tmp_path) as (cluster, backend, _),
         on_socket(backend) as http,
         http.stream("GET", "/events") as stream,
     ):
         lines = stream.aiter_lines()
         assert "container" == json.loads(await anext(lines))["Type"]
-        await manager.propose(idle_service("web"))
+        await cluster.members[0].propose(idle_service("web"))
         assert "service" == json.loads(await anext(lines))["Type"]
 
 

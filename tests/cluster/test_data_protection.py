@@ -1,6 +1,7 @@
 """Managers encrypt their data when all of them can, and lock it when the state says so."""
 
 import re
+import threading
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.cluster import data_protection
 from meshswarm.cluster.data_protection import (
     LOOK_S,
@@ -21,10 +23,10 @@ from meshswarm.cluster.data_protection import (
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.membership import Membership
-from meshswarm.encryption.key_file import wrapping_key
+from meshswarm.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.keys import raw
-from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.pasted_line import UNLOCK_KEY, decode
 from meshswarm.store.commands import RegisterNode
@@ -42,7 +44,9 @@ from tests.cluster.journal_world import (
     written,
 )
 from tests.support.builders import node
+from tests.support.http_api import serving
 from tests.support.managers import OPS_PEER, Manager, Managers, managers, until
+from tests.support.patience import PATIENCE_S
 
 PEERS = [
     Peer(name=f"n{number}", role=PeerRole.MANAGER, public_key=keys.generate().public)
@@ -153,6 +157,30 @@ async def test_a_key_is_replaced_only_if_the_cluster_is_locked(
         assert ("", True) == (told.out, "the cluster is not locked" in told.err)
         (manager,) = cluster.members
         assert not (await manager.read()).cluster_locks
+
+
+async def test_a_key_that_arrives_while_the_manager_follows_the_previous_one_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_begun, may_end, lock = threading.Event(), threading.Event(), KeyFile.lock
+
+    def slow_lock(*arguments: Any) -> None:
+        has_begun.set()
+        may_end.wait(PATIENCE_S)
+        lock(*arguments)
+
+    monkeypatch.setattr(KeyFile, "lock", slow_lock)
+    monkeypatch.setattr(data_protection, "RETRY_S", 0.05)
+    async with managers(tmp_path, 1) as cluster:
+        await register(cluster)
+        (manager,) = cluster.members
+        async with serving(manager) as backend:
+            client = backend.client_of(LOCAL_ADMIN)
+            for rotates, key in ((False, b"a" * 32), (True, b"b" * 32)):
+                await client.call(Lane.CONTROL, "lock", {"rotate": rotates}, payloads=(key,))
+                await until(has_begun.is_set)
+        may_end.set()
+        await until(lambda: needed(manager) == key_id_of(b"b" * 32))
 
 
 async def test_a_manager_that_was_away_gets_the_unlock_key_from_the_others(
