@@ -230,6 +230,13 @@ def test_only_an_update_without_changes_ends_a_pause_by_hand():
     assert [RolloutPhase.PAUSED, RolloutPhase.UPDATING] == phases
 
 
+def test_a_key_of_the_user_is_not_taken_for_a_field_of_that_name():
+    posted = shown(created(FULL))
+    container = posted["TaskTemplate"]["ContainerSpec"]
+    container |= {"Ulimits": [{"Name": "files", "Soft": 1, "Hard": 2}], "Env": ["ports=1"]}
+    assert posted == shown(updated(created(FULL), posted))
+
+
 def test_the_network_host_is_a_mode():
     view = created(plain(Networks=[{"Target": "host"}]))
     assert NetworkMode.HOST is only(view).spec.task.network_mode

@@ -29,7 +29,7 @@ MAX_FOLLOWED = 48
 """How many tasks one request follows at a time. It is below a node's limit of streams to a peer."""
 
 READ_TOGETHER = 8
-"""How many tasks are read at a time without `follow`."""
+"""How many further tasks are read at a time: those that have ended, or all without `follow`."""
 
 LOOK_S = 0.25
 """The least time between two looks for new tasks."""
@@ -77,7 +77,8 @@ class _Logs(StreamingResponse):
         self._tail = int(tail) if tail.isdecimal() else None
         self._since_ms = instant_ms(request, "since")
         self._follows, self._is_raw = flag(request, "follow"), bool(spec.options.get("tty"))
-        self._permits = asyncio.Semaphore(MAX_FOLLOWED if self._follows else READ_TOGETHER)
+        self._following = asyncio.Semaphore(MAX_FOLLOWED)
+        self._reading = asyncio.Semaphore(READ_TOGETHER)
         self._missing: list[str] = []
         kind = "raw" if self._is_raw else "multiplexed"
         super().__init__((), media_type=f"application/vnd.docker.{kind}-stream")
@@ -104,21 +105,27 @@ class _Logs(StreamingResponse):
                 fresh = [task for task in tasks if may_have_written(task) and task.id not in begun]
                 for task in sorted(fresh, key=lambda one: (one.is_live, one.created_at_ms)):
                     begun.add(task.id)
-                    if self._follows and task.is_live and self._permits.locked():
-                        await self._tell(task, f"{MAX_FOLLOWED} tasks are followed, the limit")
-                        continue
-                    await self._permits.acquire()
-                    readers.create_task(self._read(view, task), name=f"logs of {task.id}")
+                    await self._start_one(readers, view, task)
                 is_over = self._is_single and (begun or not any(task.is_live for task in tasks))
                 if not self._follows or is_over:
                     return
                 await asyncio.sleep(LOOK_S)
                 await watch.wait()
 
-    async def _read(self, view: View, task: Task) -> None:
+    async def _start_one(self, readers: asyncio.TaskGroup, view: View, task: Task) -> None:
+        follows = self._follows and not task.status.state.is_terminal
+        permits = self._following if follows else self._reading
+        if follows and permits.locked():
+            await self._tell(task, f"{MAX_FOLLOWED} tasks are followed, the limit")
+            return
+        await permits.acquire()
+        reader = readers.create_task(self._read(view, task, follows), name=f"logs of {task.id}")
+        reader.add_done_callback(lambda _: permits.release())
+
+    async def _read(self, view: View, task: Task, follows: bool) -> None:
         node = view.nodes.get(task.node_id) if task.node_id else None
         lines = self._client.task_logs(
-            task.id, follow=self._follows, tail=self._tail, since_ms=self._since_ms
+            task.id, follow=follows, tail=self._tail, since_ms=self._since_ms
         )
         try:
             if node is None or node.state is NodeState.DOWN:
@@ -131,8 +138,6 @@ class _Logs(StreamingResponse):
         except MeshswarmError as error:
             if task.is_live or not isinstance(error, NotFound):  # old containers are removed
                 await self._tell(task, error.message)
-        finally:
-            self._permits.release()
 
     async def _tell(self, task: Task, why: str) -> None:
         """Tell the client of missing output: at once with `follow`, otherwise at the end."""

@@ -24,7 +24,7 @@ def merged(before: Any, after: Any, present: Any, *, name: str = "") -> Any:
     if before == after:
         return present
     three = (before, after, present)
-    if name in _KEYED and not any(isinstance(one, str) for one in three):
+    if name in _KEYED and all(isinstance(one, tuple | list | None) for one in three):
         items = _merged_items(before or (), after or (), present or ())
         return (items or None) if name == "security_opt" else tuple(items)
     if all(attrs.has(type(one)) for one in three):
