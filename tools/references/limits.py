@@ -10,7 +10,8 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.api import connections, exchange, tcp_port
-from meshswarm.api.dashboard import children, deploy, terminal
+from meshswarm.api.dashboard import children, deploy, live, terminal
+from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
@@ -190,6 +191,17 @@ LIMITS = {
             "A pasted Compose file with its variables, URL-encoded",
             _size(deploy.MAX_FORM_BYTES),
             "The file is refused",
+        ),
+        Limit("Open pages on one manager", _number(live.MAX_BROWSERS), "Status 503"),
+        Limit(
+            "Tasks whose logs pages follow",
+            f"{page_logs.MAX_READERS} on one manager; {page_logs.MAX_TASKS} on one page",
+            "The page waits, and says so; the newest tasks are shown",
+        ),
+        Limit(
+            "Lines of a task's log on a page",
+            f"{page_logs.MAX_LINES_PER_S} a second, of {page_logs.MAX_LINE_CHARS:,} characters",
+            "Lines are left out or cut",
         ),
         Limit("Terminals on one manager", _number(terminal.MAX_TERMINALS), "No further one opens"),
     ),

@@ -1,0 +1,225 @@
+"""What open dashboards cost the leader of a large cluster, and how fast it lists all tasks.
+
+    python3 tools/run.py bench api [--services 1000] [--tasks 30000] [--dashboards 200]
+
+list   Docker's `GET /tasks`, until the last byte: the first time, and then again
+open   all dashboards are opened at once: until each has its page
+rest   the leader's processor time without dashboards and with them, in percent of one core
+busy   the same with dashboards while a service is restarted each second, and how long a new service
+       takes to appear on an open page
+
+`slowest_ms` is the longest wait for `/healthz` meanwhile, which shows long turns of the event loop.
+Half of the dashboards show the overview, a tenth the map, a tenth different hosts, and the
+others different services with their logs. The cluster is that of `bench scale`.
+"""
+
+import argparse
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import httpx2
+
+from meshswarm.client import Client
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import TaskState
+from meshswarm.settings import HOST_SOCKET
+from meshswarm.store.commands import PutService, RestartService
+from meshswarm.store.view import View
+from tools.bench.idle import cpu_s
+from tools.bench.lab import Lab, emit, say, spread
+from tools.bench.scale import (
+    LOOK_S,
+    PATIENCE_S,
+    Watcher,
+    crowd,
+    managers,
+    memory_mb,
+    spec,
+    watching,
+)
+
+SETTLE_S = 10.0
+PING_S = 0.02
+LISTS = 5
+
+
+def name_of(number: int) -> str:
+    """Return the name of a service."""
+    return f"web{number:04}"
+
+
+def http_on(socket: Path) -> httpx2.AsyncClient:
+    """Return an HTTP client for a manager's socket."""
+    limits = httpx2.Limits(max_connections=None)
+    transport = httpx2.AsyncHTTPTransport(uds=str(socket), limits=limits)
+    return httpx2.AsyncClient(transport=transport, base_url="http://manager", timeout=PATIENCE_S)
+
+
+async def fill(client: Client, watcher: Watcher, wanted: argparse.Namespace) -> None:
+    """Start the services, and wait until all their tasks run."""
+    services, nodes = int(wanted.services), int(wanted.agents) + 3
+    replicas = int(wanted.tasks) // services
+
+    def are_ready(view: View) -> bool:
+        return sum(node.state is NodeState.READY for node in view.nodes.values()) >= nodes
+
+    def all_run(view: View) -> bool:
+        running = sum(task.status.state is TaskState.RUNNING for task in view.tasks.values())
+        return running >= replicas * services
+
+    await watcher.seen(are_ready, LOOK_S)
+    for number in range(services):
+        await client.propose(PutService(spec=spec(name_of(number), replicas)))
+    await watcher.seen(all_run, 1.0)
+    say(f"{len(watcher.view.tasks)} tasks run")
+
+
+@asynccontextmanager
+async def pinging(socket: Path) -> AsyncIterator[list[float]]:
+    """Ask for `/healthz` while the block runs, and yield the list of the waits in ms."""
+    waits: list[float] = []
+    is_over = False
+
+    def ping() -> None:  # in a thread, so that reading the pages does not count
+        with httpx2.Client(transport=httpx2.HTTPTransport(uds=str(socket)), timeout=60) as http:
+            while not is_over or not waits:
+                began = time.perf_counter()
+                http.get("http://manager/healthz").raise_for_status()
+                waits.append(1_000 * (time.perf_counter() - began))
+                time.sleep(PING_S)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.to_thread(ping), name="ping")
+        try:
+            yield waits
+        finally:
+            is_over = True
+
+
+async def list_tasks(socket: Path) -> None:
+    """Time Docker's list of all tasks."""
+    times, body = [], b""
+    async with http_on(socket) as http, pinging(socket) as waits:
+        for _ in range(1 + LISTS):
+            began = time.perf_counter()
+            body = (await http.get("/tasks")).raise_for_status().content
+            times.append(1_000 * (time.perf_counter() - began))
+    figures = {"tasks": len(json.loads(body)), "mb": round(len(body) / 1e6, 1)}
+    first, slowest = round(times[0]), round(max(waits))
+    emit("api", "list", **figures, first_ms=first, **spread(times[1:], "ms"), slowest_ms=slowest)
+
+
+def addresses(view: View, dashboards: int) -> Iterator[str]:
+    """Yield the streams that this number of dashboards opens."""
+    hosts, services = sorted(view.node_ids), sorted(view.service_ids)
+    for number in range(dashboards):
+        if number % 10 < 5:
+            yield "overview"
+        elif number % 10 == 5:
+            yield "hosts"
+        elif number % 10 == 6:
+            yield f"host?name={hosts[number % len(hosts)]}"
+        else:
+            yield f"service?name={services[number % len(services)]}"
+            yield f"logs?name={services[number % len(services)]}"
+
+
+async def show(socket: Path, address: str, text: bytes, seen: asyncio.Event) -> None:
+    """Read a stream until cancelled, as cheaply as possible. Set `seen` when it brings the text."""
+    reader, writer = await asyncio.open_unix_connection(socket)
+    try:
+        writer.write(f"GET /ui/live/{address} HTTP/1.1\r\nHost: manager\r\n\r\n".encode())
+        end = b""
+        while data := await reader.read(1 << 20):
+            if text in end + data:
+                seen.set()
+            end = data[-len(text) :]
+        raise RuntimeError(f"the stream of {address} has ended")
+    finally:
+        writer.close()
+
+
+async def share_of_core(pid: int, seconds: float) -> float:
+    """Return the percent of one core that a process uses in the next seconds."""
+    before, began = cpu_s(pid), time.perf_counter()
+    await asyncio.sleep(seconds)
+    return round(100 * (cpu_s(pid) - before) / (time.perf_counter() - began), 1)
+
+
+async def restart_services(client: Client, view: View) -> None:
+    """Restart another service each second, until cancelled."""
+    for service in view.sorted_services():
+        await client.propose(RestartService(service_id=service.id))
+        await asyncio.sleep(1)
+
+
+async def busy(lab: Lab, socket: Path, pid: int, view: View, seconds: float) -> None:
+    """Measure while the cluster changes."""
+    async with lab.client() as client, pinging(socket) as waits, asyncio.TaskGroup() as group:
+        appeared = asyncio.Event()
+        page = group.create_task(show(socket, "overview?q=late", b"svc-late", appeared), name="q")
+        restarts = group.create_task(restart_services(client, view), name="restarts")
+        share = await share_of_core(pid, seconds)
+        began = time.perf_counter()
+        await client.propose(PutService(spec=spec("late", 1)))
+        await appeared.wait()
+        appears_s = round(time.perf_counter() - began, 1)
+        page.cancel()
+        restarts.cancel()
+    emit("api", "busy", cpu_percent=share, appears_s=appears_s, slowest_ms=round(max(waits)))
+
+
+async def measure(lab: Lab, wanted: argparse.Namespace) -> None:
+    """Run all cases on one cluster."""
+    async with watching(lab) as (client, watcher):
+        await fill(client, watcher, wanted)
+        view = watcher.view
+    await asyncio.sleep(SETTLE_S)
+    leader = next(row for row in lab.nodes() if row["leader"])
+    pid = int(str(leader["pid"]))
+    socket = next((lab.directory / str(leader["name"])).rglob(HOST_SOCKET.name))
+    async with http_on(socket) as http:
+        await http.get("/healthz")  # loads the server
+    await list_tasks(socket)
+    without, before_mb = await share_of_core(pid, wanted.seconds), memory_mb(pid, "VmRSS")
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+        async with pinging(socket) as waits:
+            began, streams = time.perf_counter(), {}
+            for address in addresses(view, wanted.dashboards):
+                seen, text = asyncio.Event(), b"lines" if "logs" in address else b"</h1>"
+                streams[seen] = group.create_task(show(socket, address, text, seen), name=address)
+            for seen in streams:
+                await seen.wait()
+            opened_s = round(time.perf_counter() - began, 1)
+        emit("api", "open", streams=len(streams), elapsed_s=opened_s, slowest_ms=round(max(waits)))
+        await asyncio.sleep(SETTLE_S)
+        with_ = await share_of_core(pid, wanted.seconds)
+        figures = {"without_percent": without, "with_percent": with_}
+        more_mb = memory_mb(pid, "VmRSS") - before_mb
+        emit("api", "rest", **figures, cost_percent=round(with_ - without, 1), more_mb=more_mb)
+        await busy(lab, socket, pid, view, wanted.seconds / 3)
+        for stream in streams.values():
+            stream.cancel()
+
+
+def main() -> None:
+    """Measure each case and print its figures."""
+    parser = argparse.ArgumentParser(prog="bench api", description=__doc__)
+    parser.add_argument("--services", type=int, default=1_000)
+    parser.add_argument("--tasks", type=int, default=30_000)
+    parser.add_argument("--dashboards", type=int, default=200)
+    parser.add_argument("--agents", type=int, default=100)
+    parser.add_argument("--seconds", type=float, default=60, help="the length of a measurement")
+    wanted = parser.parse_args()
+    with managers(wanted.agents) as (lab, plan):
+        lab.leader()
+        with crowd(plan):
+            asyncio.run(measure(lab, wanted))
+
+
+if __name__ == "__main__":
+    main()
