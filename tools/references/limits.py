@@ -172,7 +172,7 @@ LIMITS = {
             "Entries of a project folder that is sent", _number(project_files.MAX_ENTRIES), FAULT
         ),
     ),
-    "Acting in the dashboard": (
+    "The dashboard": (
         Limit(
             "Buttons, forecasts, plans or deploys at the same time, on one manager",
             f"{children.MAX_AT_ONCE} of each",

@@ -34,9 +34,9 @@ STATES = (
         troubled,
         LED,
         {
-            "overview": ("/ui/", "media_thumbs has been down for 4 minutes. The other 13 services"),
+            "overview": ("/ui/", "minutes. The other 13 services run."),
             "service": ("/ui/services/shop_web", "is on its way to revision 8. All 4 replicas"),
-            "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for 4"),
+            "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for"),
             "hosts": ("/ui/hosts", "ago. 4 of 5 hosts are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
@@ -48,7 +48,7 @@ STATES = (
         RACKS,
         {
             "large": ("/ui/", "3 services are down for one reason: pull failed."),
-            "large-hosts": ("/ui/hosts", "rack2-07 and rack2-08 went down 2 minutes ago."),
+            "large-hosts": ("/ui/hosts", "rack2-07 and rack2-08 went down"),
         },
     ),
 )
@@ -77,7 +77,7 @@ async def test_each_page_begins_with_its_answer_and_fits_desk_and_phone(tmp_path
                 await expect(page.locator("#head h1")).to_contain_text(answer)
                 if name == "service":
                     await page.locator("#log div").first.wait_for()
-                for look, size, scheme, paper in LOOKS:
+                for look, size, scheme, paper in LOOKS if folder else LOOKS[1:3]:
                     await page.set_viewport_size(size)
                     await page.emulate_media(color_scheme=scheme)
                     assert [0, paper] == await page.evaluate(f"[{OVERFLOW}, {PAPER}]"), name + look

@@ -14,7 +14,7 @@ from meshswarm.api.dashboard.models.usage import Usage, curve, with_round
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
-from meshswarm.model.service import Mode
+from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
@@ -161,6 +161,23 @@ def test_a_survey_keeps_the_states_of_services_that_have_not_changed():
     after = surveyed(home.view(), NOW_MS, before)
     judged = {one.name for one in after.listed if one is not before.states[one.service.id]}
     assert {"edge_metrics", "home_mqtt", "media_photos", "shop_api", "shop_cache"} == judged
+
+
+def test_trouble_keeps_its_beginning_when_its_first_tasks_are_forgotten():
+    home, web = with_web("attic")
+    home.reject(web, Reason.PULL_FAILED, "timed out", 600)
+    before = surveyed(home.view(), NOW_MS)
+    home, web = with_web("attic")
+    home.reject(web, Reason.PULL_FAILED, "timed out", 30)
+    assert home.ago(600) == surveyed(home.view(), NOW_MS, before).listed[0].since_ms
+    assert home.ago(30) == surveyed(home.view(), NOW_MS + 60_000, before).listed[0].since_ms
+
+
+def test_a_service_whose_task_has_ended_for_good_does_not_claim_to_serve():
+    home, web = with_web("attic", restart=RestartPolicy(condition=RestartCondition.NONE))
+    home.end(home.live()[0], TaskState.COMPLETE, 5, Reason.COMPLETED)
+    assert ("quiet", "", "completed", None) == row(home)
+    assert "web has completed." == str(service_page(scene(home), web.spec.name).says[0])
 
 
 def test_a_survey_that_follows_real_rollouts_equals_a_new_one():

@@ -108,8 +108,10 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         rows = rows[: len(rows) - len(quiet)]
     end = chosen.page * MAX_ROWS
     rows, more = rows[end - MAX_ROWS : end], max(0, len(rows) - end)
-    if rows and (first := rows[0]).button and first.condition.tone is not Tone.MOVE:
-        rows[0] = evolve(first, button=evolve(first.button, is_advised=True))
+    for number, row in enumerate(rows):
+        if row.button and row.condition.tone is not Tone.MOVE:
+            rows[number] = evolve(row, button=evolve(row.button, is_advised=True))
+            break
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
         says=about_quorum(scene.quorum) or answer(scene, hosts),

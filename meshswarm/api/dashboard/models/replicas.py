@@ -21,6 +21,8 @@ from meshswarm.store.view import View
 CRASH_LOOP = 2
 """After this many failures in a row, a replica that has just started again counts as failing."""
 
+_NO_TASK = "no task was created for this slot yet"
+
 WAITS = {
     Reason.NONE: "Starts",
     Reason.PULLING_IMAGE: "Pulls its image",
@@ -133,6 +135,7 @@ def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> 
     """Return what `why` says of the replica. This may look at every node."""
     slot = replica.slot
     now = reason_of(view, service, slot, now_ms)[1]
+    now = now.removeprefix("no suitable node: ").removeprefix(f"{_NO_TASK}: ")  # as the cause says
     failed = last_failure(slot) if failures(slot) else None
     before = failed.status.message if failed and failed.status.reason is replica.reason else ""
     return "; ".join(text for text in (before if before not in now else "", now) if text)

@@ -9,6 +9,7 @@ from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.replicas import Replica, explanation
 from meshswarm.api.dashboard.models.services import (
+    COMPLETED,
     Condition,
     ServiceState,
     image_of,
@@ -103,6 +104,7 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     shown = sorted(replicas, key=lambda one: (one.tone is Tone.OK, one.tone is not Tone.WARN))
     limits, count = service.spec.task.limits, state.desired
     series = scene.usage.services.get(service.id, ())
+    curves = curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes)
     return ServicePage(
         state=state,
         says=about_quorum(scene.quorum) or [*_says(view, state, replicas, now_ms)],
@@ -112,7 +114,7 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
             _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
             for number, replica in enumerate(shown[:MAX_REPLICAS])
         ],
-        curves=curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes),
+        curves=curves if series or state.serving else (),
         facts=[fact for fact in _facts(view, service) if fact.values],
         events=events_of(view, [state], ()),
     )
@@ -139,19 +141,22 @@ def _says(
     yield Sentence(
         tone, (state.name, *_predicate(view, state, replicas)), _serving(state, replicas)
     )
-    if tone in (Tone.DOWN, Tone.WARN):
+    run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
+    is_rolling = rollout is not None and rollout.is_under_way
+    if tone in (Tone.DOWN, Tone.WARN) or (tone is Tone.MOVE and not is_rolling):
         yield Sentence(
             Tone.OK, (Stress(state.cause + (":" if state.detail else ".")),), state.detail
         )
     slots = [replica.slot for replica in replicas]
     broken = [replica.slot for replica in replicas if replica.tone is not Tone.OK]
     lines = summary_of(view, service, slots, broken, 0, now_ms)[1:]  # the answer has the first
-    run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
     if rollout is not None and rollout.phase.is_active and not rollout.failed:
         del lines[:1]  # the bar of the rollout shows its progress
     if run is not None and run.job_id is not None and run.job_id in view.jobs:
         lines += why_job(view, view.jobs[run.job_id], now_ms).summary[:1]
-    if lines:
+    if lines := [
+        line for line in lines if not (state.cause and line.endswith(f": {state.detail}"))
+    ]:
         names = {*view.service_ids, *view.node_ids}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
 
@@ -170,7 +175,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
         return (" is changing." if state.serving else " is starting.",)
     if not replicas:
         return (" has no replicas.",)
-    return (" is well." if any(one.slot.live for one in replicas) else " has completed.",)
+    return (" has completed." if state.detail == COMPLETED else " is well.",)
 
 
 def _serving(state: ServiceState, replicas: Sequence[Replica]) -> str:

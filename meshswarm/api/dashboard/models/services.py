@@ -1,6 +1,7 @@
 """Judge one service: its condition, the reason, the button that helps, and where its tasks are."""
 
 import heapq
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 
@@ -21,6 +22,9 @@ from meshswarm.store.view import View
 
 MAX_EVENTS = 10
 """How many events a page shows."""
+
+COMPLETED = "completed"
+"""The detail of a quiet service whose tasks have all ended for good."""
 
 LOST_BEFORE_MS = 60_000
 """A task may be given up before its host counts as down. Earlier ones belong to another outage."""
@@ -98,7 +102,7 @@ class ServiceState:
 
 def image_of(spec: TaskSpec) -> str:
     """Return the image without its digest, or the command of a plain process."""
-    return spec.image.partition("@")[0] if spec.image else " ".join(spec.command or ())
+    return spec.image.partition("@")[0] if spec.image else shlex.join(spec.command or ())
 
 
 def replicas_of(view: View, service: Service, now_ms: int) -> list[Replica]:
@@ -153,7 +157,8 @@ def _of_a_service(
     if rollout is not None:
         return _of_a_rollout(view, state, rollout, waiting)
     if not waiting:
-        return state
+        is_over = replicas and not any(replica.slot.live for replica in replicas)
+        return evolve(state, detail=COMPLETED) if is_over else state
     detail = explanation(view, service, waiting[0], now_ms)
     since_ms = min(replica.since_ms for replica in waiting)
     return evolve(

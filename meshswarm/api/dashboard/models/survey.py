@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.api.dashboard.models.services import (
     MAX_EVENTS,
@@ -15,6 +15,7 @@ from meshswarm.api.dashboard.models.services import (
     state_of,
 )
 from meshswarm.api.dashboard.models.usage import Usage
+from meshswarm.api.dashboard.models.words import Tone
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
@@ -24,6 +25,9 @@ from meshswarm.store.view import View
 
 K = TypeVar("K")
 R = TypeVar("R")
+
+MAX_GAP_MS = 30_000
+"""After a longer time without a survey, a service may have been well in between."""
 
 _RANKS = {condition: rank for rank, condition in enumerate(Condition)}
 
@@ -78,11 +82,14 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
     """Return the survey of a view. Quiet services that have not changed keep their states."""
     before = before or Survey()
     concerned = set(_concerned(before, view))
+    is_continued = now_ms - before.at_ms <= MAX_GAP_MS
     states = {}
     for service in view.sorted_services():
         known = before.states.get(service.id)
         is_kept = known and known.service is service and service.id not in concerned
-        states[service.id] = known if known and is_kept else state_of(view, service, now_ms)
+        if known is None or not is_kept:
+            known = _judged(view, service, now_ms, known if is_continued else None)
+        states[service.id] = known
     tiles: dict[NodeId, list[Tile]] = {}
     for state in states.values():
         for node_id, some in state.tiles.items():
@@ -99,6 +106,15 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
         tiles=tiles,
         events=events_of(view, newest, heapq.nlargest(MAX_EVENTS, view.nodes.values(), _last_ms)),
     )
+
+
+def _judged(view: View, service: Service, now_ms: int, known: ServiceState | None) -> ServiceState:
+    """Return the service's state. Trouble keeps its beginning when the first failed tasks go."""
+    state = state_of(view, service, now_ms)
+    is_trouble = state.condition.tone in (Tone.DOWN, Tone.WARN)
+    if known is None or known.condition is not state.condition or not is_trouble:
+        return state
+    return evolve(state, since_ms=min(known.since_ms, state.since_ms))
 
 
 def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node]) -> list[Event]:
