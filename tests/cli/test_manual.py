@@ -137,6 +137,11 @@ def test_a_page_links_only_to_pages() -> None:
     assert set() == {link for link in links if not re.fullmatch(r"[\w-]+\.md|https://.*", link)}
 
 
+def test_pictures_are_beside_their_pages() -> None:
+    names = {name for text in PAGES.values() for name in re.findall(r'<img src="([^"]+)"', text)}
+    assert names == {picture.name for picture in DOCS.glob("*.png")}
+
+
 def test_files_of_the_source_tree_exist() -> None:
     names = {name for text in PAGES.values() for name in CODE.findall(BLOCK.sub("", text))}
     ours = {
