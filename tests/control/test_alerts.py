@@ -133,6 +133,13 @@ def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, last
         assert fires == bool(keys(view([UP], [WEB], tasks), lasted_ms))
 
 
+def test_a_deploy_ends_a_crash_loop_only_once_its_tasks_last():
+    cluster, anew = Cluster(), view([UP], [WEB], [task(WEB, 1, UP, created_at_ms=NOW_MS)])
+    assert ["+crash_loop/web"] == cluster.told(view([UP], [WEB], crashed(WEB)))
+    assert [] == cluster.told(anew, conditions.CALM_MS - 1)
+    assert ["-crash_loop/web"] == cluster.told(anew, conditions.CALM_MS)
+
+
 def test_a_failed_task_that_is_not_restarted_fires_at_once():
     once = service("web", restart=RestartPolicy(condition=RestartCondition.NONE))
     (alert,) = firing(view([UP], [once], crashed(once, 1, then=None)), NOW_MS)

@@ -17,7 +17,7 @@ from meshswarm.model.job import Job, Run, RunPhase, RunReason
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.model.task import Task, TaskState
+from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.store.view import View
 
 LOOP_FAILURES = 3
@@ -45,7 +45,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
         if run is None:
             yield from _of_rollout(view, name, view.rollouts.get(service.id), now_ms)
             tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
-            yield from _of_slots(crashing_slots(service, tasks, now_ms), service)
+            yield from _of_tasks(view, service, tasks, now_ms)
         elif run.job_id is None and has_failed(run):
             yield _failed_run(name, run)
         elif run.job_id is None and run.phase is not RunPhase.COMPLETE:
@@ -105,7 +105,13 @@ def _is_given_up(service: Service, slot: Slot) -> bool:
     return is_broken and stays_down(slot, service.spec.task.restart, service.revision) is not None
 
 
-def _of_slots(slots: Sequence[Slot], service: Service) -> Iterator[Alert]:
+def _is_young(task: Task, now_ms: int) -> bool:
+    since_ms = max(began_ms(task, now_ms), task.not_before_ms)
+    return task.desired <= DesiredState.RUNNING and now_ms - since_ms < CALM_MS
+
+
+def _of_tasks(view: View, service: Service, tasks: Sequence[Task], now_ms: int) -> Iterator[Alert]:
+    slots = crashing_slots(service, tasks, now_ms)
     failed = last_failure(slots[0]) if slots else None
     if failed is not None:
         name, count = service.spec.name, len(slots)
@@ -113,6 +119,9 @@ def _of_slots(slots: Sequence[Slot], service: Service) -> Iterator[Alert]:
         where = f" in {count} slots" if count > 1 else ""
         message = f"service {name} {does}{where}: the last task {end_of(failed)}"
         yield _alert(AlertKind.CRASH_LOOP, name, message, failed.status.since_ms)
+    else:  # a deploy resets the count of failures, and the new tasks have yet to last
+        stored = _stored(view, AlertKind.CRASH_LOOP, service.spec.name)
+        yield from (row for row in stored if any(_is_young(task, now_ms) for task in tasks))
 
 
 def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
