@@ -56,6 +56,8 @@ async def test_the_written_file_describes_the_services_that_run(tmp_path):
     async with api(tmp_path) as (backend, http):
         await http.post("/networks/create", json={"Name": "shop_front", "Driver": "overlay"})
         assert 201 == (await http.post("/services/create", json=WEB)).status_code
+        task = {"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "host"}]}
+        await http.post("/services/create", json={"Name": "loose", "TaskTemplate": task})
         command = ["import", "swarm", str(folder), "-H", f"unix://{backend.settings.http_socket}"]
         for more, code in (([], 0), ([], 6), (["--force"], 0)):
             assert code == await asyncio.to_thread(main, [*command, *more])
@@ -69,6 +71,10 @@ async def test_the_written_file_describes_the_services_that_run(tmp_path):
     for part in (*parts, "placement"):
         assert getattr(was.task, part) == getattr(now.task, part)
     assert (("CMD", "true"), 5) == (now.task.healthcheck.test, now.task.healthcheck.interval_s)
+    assert was.task.restart.condition is now.task.restart.condition
+    assert ["host"] == [
+        one.task.network_mode.value for one in loaded((folder / "swarm.yml").read_text()).services
+    ]
     assert (2, 90) == (now.update.parallelism, now.update.delay_s)
     assert [("data", True)] == [(one.source, one.read_only) for one in now.task.mounts]
     assert ["shop_front"] == [one.name for one in now.task.networks]

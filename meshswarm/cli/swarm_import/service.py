@@ -120,6 +120,7 @@ def _deploy(spec: Json) -> Json:
     placement, resources = task.get("Placement") or {}, task.get("Resources") or {}
     spread = [one["Spread"]["SpreadDescriptor"] for one in placement.get("Preferences") or ()]
     amounts = {"NanoCPUs": ("cpus", _cpus), "MemoryBytes": ("memory", _size)}
+    usual_restart = {} if mode.endswith("Job") else {"condition": "any"}  # Swarm's default
     is_round_robin = spec.get("EndpointSpec", {}).get("Mode") == "dnsrr"
     return filled(
         {
@@ -141,7 +142,8 @@ def _deploy(spec: Json) -> Json:
                     ),
                 }
             ),
-            "restart_policy": renamed(
+            "restart_policy": usual_restart
+            | renamed(
                 task.get("RestartPolicy"),
                 Condition="condition",
                 Delay=("delay", duration),

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from meshswarm.agent.runtimes.docker.swarm_reading import attachments
 from meshswarm.api.docker.specs.names import STACK_LABEL
 from meshswarm.cli.swarm_import.service import (
     Json,
@@ -30,12 +31,6 @@ def stack_of(service: Json) -> str:
 def project_name(stack: str) -> str:
     """Return the stack's name as Compose allows it. It is also the name of its file."""
     return re.sub(r"[^a-z0-9_-]", "-", stack.lower()).lstrip("-_") or LOOSE
-
-
-def _attachments(service: Json) -> list[Json]:
-    """Return the service's networks, which older clients wrote outside the task's template."""
-    spec = service["Spec"]
-    return list(spec["TaskTemplate"].get("Networks") or spec.get("Networks") or ())
 
 
 class StackFile:
@@ -73,8 +68,8 @@ class StackFile:
     def _connections(self, service: Json, key: str) -> Json:
         """Return `networks` or `network_mode`. The service stays reachable by its name in Swarm."""
         name, joined = service["Spec"]["Name"], {}
-        for one in _attachments(service):
-            network = self._networks.get(one["Target"], {"Name": one["Target"]})
+        for one in attachments(service):
+            network = self._networks[one["Target"]]
             if network["Name"] in _PREDEFINED:
                 return {"network_mode": network["Name"]}
             known = (key, f"{self.name}_{key}")

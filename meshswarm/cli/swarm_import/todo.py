@@ -44,6 +44,8 @@ def of_service(swarm: SwarmObjects, service: Json) -> Iterator[str]:
     tag, _, digest = container["Image"].partition("@")
     if digest and tag.endswith(":latest"):
         yield f"It runs {digest}; a deploy takes what {tag} is by then."
+    if any(mode.endswith("Job") for mode in service["Spec"]["Mode"]):
+        yield "It is a job, which the first deploy runs again."
     if "swarm-cronjob" in tag:
         yield "Remove this service: meshswarm runs the labels `swarm.cronjob.*` by itself."
     for text in (task.get("Placement") or {}).get("Constraints") or ():

@@ -34,11 +34,12 @@ def read_swarm(host: str) -> SwarmObjects:
         clients = clients_of(host, 1, ANSWER_S, ANSWER_S)
         try:
             api: Any = clients.questions
+            services = api.services()
             return SwarmObjects(
-                services=api.services(),
+                services=services,
                 tasks=api.tasks(filters={"desired-state": "running"}),
                 nodes=api.nodes(),
-                networks=api.networks(filters={"scope": "swarm"}),
+                networks=_networks(api, services),
                 secrets=api.secrets(),
                 configs=api.configs(),
             )
@@ -51,3 +52,17 @@ def read_swarm(host: str) -> SwarmObjects:
             f"cannot read a swarm at {where}: {cause}",
             hint="run this on a manager of the swarm, or name one with --host",
         ) from error
+
+
+def attachments(service: dict[str, Any]) -> Rows:
+    """Return the service's networks, which older clients wrote outside the task's template."""
+    spec = service["Spec"]
+    return list(spec["TaskTemplate"].get("Networks") or spec.get("Networks") or ())
+
+
+def _networks(api: Any, services: Rows) -> Rows:
+    """Return the swarm's networks. Its list lacks `host` and `bridge`, which have ids there too."""
+    listed: Rows = api.networks(filters={"scope": "swarm"})
+    used = {one["Target"] for service in services for one in attachments(service)}
+    missing = sorted(used - {one["Id"] for one in listed})
+    return listed + [api.inspect_network(key) | {"Id": key} for key in missing]
