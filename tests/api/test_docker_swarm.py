@@ -68,6 +68,7 @@ async def test_leaving_by_force_empties_a_cluster_of_one_node_until_init(tmp_pat
         await manager.propose(idle_service("web"))
         await manager.propose(PutConfig(name="site", data=b"x"))
         await manager.propose(await backend.client_of(LOCAL_ADMIN).sealed("password", b"x"))
+        await http.post("/networks/create", json={"Name": "front", "Driver": "overlay"})
         members = backend.view.members
         for path in ("init", "join", "leave"):
             assert 503 == (await http.post(f"/swarm/{path}")).status_code
@@ -75,7 +76,7 @@ async def test_leaving_by_force_empties_a_cluster_of_one_node_until_init(tmp_pat
 
         assert 200 == (await http.post("/swarm/leave?force=1")).status_code
         view = backend.view
-        assert not any((view.services, view.configs, view.secrets))
+        assert not any((view.services, view.configs, view.secrets, view.declared_networks))
         assert (members, "inactive") == (view.members, await state_of(http))
         assert "inactive" == (await http.get("/_ping")).headers["swarm"]
         for path in ("/swarm", "/nodes"):
