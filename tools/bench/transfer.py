@@ -3,7 +3,8 @@
     python3 tools/run.py bench transfer [--megabytes 500] [--volume-megabytes 1000] [--runs 3]
 
 whole    an image of ten layers, by turns: `docker save | docker load` to one host, and the command
-         `image push` to three nodes. `tee` feeds one save to three loads: the engines' own work
+         `image push` to three nodes. `tee` feeds one save to three loads: the engines' own work.
+         `single` pushes to one node, which then shares the machine's cores with no other one
 change   1 MB on top of these layers, in each way. `receiving` leaves out the client's start and
          its `docker save`: it lasts from the image's row until all three nodes have the image
 volume   `volume move` beside a plain copy
@@ -31,7 +32,7 @@ from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 
 LAYERS = 10
-WAYS = ("pipe", "tee", "push")
+WAYS = ("pipe", "tee", "push", "single")
 
 
 def piped(source: Engine, targets: list[Engine], name: str) -> float:
@@ -44,10 +45,10 @@ def piped(source: Engine, targets: list[Engine], name: str) -> float:
     return time.perf_counter() - began
 
 
-async def pushed(hosts: Fleet, source: Engine, name: str) -> tuple[float, float]:
+async def pushed(hosts: Fleet, source: Engine, name: str, *options: str) -> tuple[float, float]:
     """Return the seconds that `image push` takes: in all, and on the receiving side."""
     variables = {"DOCKER_HOST": source.url, "MESHSWARM_CONTEXT": str(hosts.context)}
-    command = [sys.executable, "-m", "meshswarm", "image", "push", name]
+    command = [sys.executable, "-m", "meshswarm", "image", "push", name, *options]
     async with connect(hosts.context) as client, asyncio.timeout(1_800):
         known, began = set((await client.read(Table.IMAGES)).images), time.perf_counter()
         process = await asyncio.create_subprocess_exec(
@@ -68,7 +69,7 @@ def images(shop: Shop, source: Engine, megabytes: int, runs: int) -> None:
     """Measure the ways by turns, each with layers that no receiver has seen."""
     hosts, lasted = shop.hosts, defaultdict[tuple[str, str], list[float]](list)
     for run in range(runs):
-        for way in WAYS[run % 3 :] + WAYS[: run % 3]:
+        for way in WAYS[run % len(WAYS) :] + WAYS[: run % len(WAYS)]:
             targets = [hosts.engines[host] for host in {"pipe": "a", "tee": "abc"}.get(way, "")]
             sizes = [megabytes * 10**6 // LAYERS] * LAYERS + [10**6]
             layers = [tar_of({f"file{at}": os.urandom(size)}) for at, size in enumerate(sizes)]
@@ -77,6 +78,9 @@ def images(shop: Shop, source: Engine, megabytes: int, runs: int) -> None:
                 os.sync()
                 if targets:
                     lasted[case, way].append(piped(source, targets, case))
+                elif way == "single":
+                    total_s, _ = asyncio.run(pushed(hosts, source, case, "--node", "a"))
+                    lasted[case, way].append(total_s)
                 else:
                     total_s, receiving_s = asyncio.run(pushed(hosts, source, case))
                     lasted[case, way].append(total_s)
