@@ -171,7 +171,9 @@ async def with_images(
     from meshswarm.cli.builds.choice import wanted_builds
     from meshswarm.store.view import Table
 
-    view = await client.read(Table.SERVICES, Table.JOBS, Table.NODES, Table.IMAGES, Table.MEMBERS)
+    view = await client.read(
+        Table.SERVICES, Table.JOBS, Table.RUNS, Table.NODES, Table.IMAGES, Table.MEMBERS
+    )
     removed_by(view, loaded.spec, replace=replace)  # another project must keep its images
     if not (wanted := wanted_builds(view, loaded, rebuild)):
         return loaded
@@ -212,6 +214,7 @@ async def put_stack(
     before = await client.read(
         Table.SERVICES,
         Table.JOBS,
+        Table.RUNS,
         Table.NODES,
         Table.HELD_VOLUMES,
         Table.NETWORKS,

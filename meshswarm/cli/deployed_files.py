@@ -33,7 +33,7 @@ async def check_project(client: "Client", spec: "StackSpec", project: "Project")
         refuse_other_project(_record(), stack, project)
     except Conflict:
         # If the projects have no service in common, that refusal names the services of both.
-        removed_by(await client.read(Table.SERVICES, Table.JOBS), spec)
+        removed_by(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), spec)
         raise
 
 

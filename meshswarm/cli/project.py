@@ -139,8 +139,9 @@ def removed_by(view: "View", spec: "StackSpec", *, replace: bool = False) -> lis
     """
     from meshswarm.errors import Conflict
     from meshswarm.store.handlers.jobs import jobs_of
+    from meshswarm.store.handlers.users import is_of_job
 
-    present = {service.spec.name for service in view.services_of(spec.name)}
+    present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
     present |= {job.spec.name for job in jobs_of(view, spec.name)}
     wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}
     if present and not wanted and not replace:

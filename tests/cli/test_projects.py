@@ -118,6 +118,16 @@ def test_what_a_deploy_removes_is_said(client, folder, capsys):
     assert "removing what is no longer in the file: shop_db\n" in capsys.readouterr().err
 
 
+def test_the_runs_of_a_job_are_not_said_to_be_removed(client, folder, capsys):
+    job = "jobs: {report: {image: 'web:1', triggers: {manual: true}}}"
+    (folder / "compose.yaml").write_text(f"{WEB}\n{job}")
+    assert main(["deploy", "-d"], client.connect) == 0
+    assert main(["job", "run", "shop_report", "-d"], client.connect) == 0
+    assert main(["deploy", "-d"], client.connect) == 0
+    assert "removing" not in capsys.readouterr().err
+    assert ["shop_report-1", "shop_web"] == _services(client)
+
+
 @pytest.mark.parametrize(
     ("build", "arguments", "code", "words"),
     [

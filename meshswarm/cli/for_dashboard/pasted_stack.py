@@ -47,7 +47,7 @@ def deploy(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, objec
     loaded = _loaded(order)
 
     async def put(client: Client) -> None:
-        removed = removed_by(await client.read(Table.SERVICES, Table.JOBS), loaded.spec)
+        removed = removed_by(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded.spec)
         if unseen := sorted(set(removed) - set(order["removes"])):
             raise Conflict(
                 f"this deploy would also remove {', '.join(unseen)}, which the plan did not show",

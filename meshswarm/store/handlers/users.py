@@ -51,7 +51,7 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     files.check_own(transaction.view, spec)
     effects: list[tuple[str, str]] = []
     for service in transaction.view.services_of(spec.name):
-        if service.spec.name not in names and not _is_of_job(transaction.view, service):
+        if service.spec.name not in names and not is_of_job(transaction.view, service):
             transaction.drop_service(service)
             effects.append((service.spec.name, "removed"))
     before = transaction.view.services
@@ -83,7 +83,7 @@ def remove_stack(transaction: Transaction, command: RemoveStack) -> Effects:
     return tuple((name, "removed") for name in names)
 
 
-def _is_of_job(view: View, service: Service) -> bool:
+def is_of_job(view: View, service: Service) -> bool:
     """Return whether the service is a run of a job. Such services are created and deleted with the
     run."""
     run = view.runs.get(service.id)
@@ -230,7 +230,7 @@ def _put(transaction: Transaction, spec: ServiceSpec) -> str:
             raise Invalid(f"the cluster has {MAX_SERVICES} services, its limit")
         _create(transaction, files.pinned(view, spec, None))
         return "created"
-    if _is_of_job(view, present):
+    if is_of_job(view, present):
         raise Conflict(f"{spec.name} is a run of a job", hint="choose another name")
     if present.spec.stack != spec.stack:
         owner = present.spec.stack or "no stack"
