@@ -185,6 +185,30 @@ def test_an_update_keeps_what_docker_cannot_say_even_in_the_parts_that_it_change
     assert not expected.task.image_digest
 
 
+@pytest.mark.parametrize("digest", ["", "sha256:" + "1" * 64])
+@pytest.mark.parametrize(("image", "respelled"), [("web", "web:latest"), ("docker.io/a:1", "a:1")])
+def test_another_spelling_of_the_image_replaces_no_task(image, respelled, digest):
+    spec = ServiceSpec(name="web", task=TaskSpec(image=image).pinned(digest))
+    view = then(VIEW, PutService(spec=spec))
+    posted = shown(view)
+    posted["TaskTemplate"]["ContainerSpec"]["Image"] = f"{respelled}@{digest}".strip("@")
+    assert spec == only(updated(view, posted)).spec
+
+
+def test_neither_sorting_nor_the_fields_that_an_old_client_drops_replace_tasks():
+    mounts = (*DEPLOYED.task.mounts, Mount(kind=MountKind.BIND, source="/a", target="/a"))
+    spec = evolve(DEPLOYED, task=evolve(DEPLOYED.task, mounts=mounts))
+    view = then(VIEW, PutService(spec=spec))
+    posted = shown(view)
+    container = posted["TaskTemplate"]["ContainerSpec"]
+    container["Mounts"].reverse()
+    container["Mounts"][0]["BindOptions"] = container["Privileges"] = {}
+    assert only(view).spec == changes.update(view, only(view), posted, (1, 41))[0].spec
+    task = changes.update(view, only(view), posted, (1, 44))[0].spec.task
+    assert ["apparmor=own"] == task.options["security_opt"]
+    assert not task.mounts[0].create_host_path
+
+
 def test_a_change_by_another_client_shows_through_the_wording():
     view = created(FULL)
     spec = only(view).spec

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,9 +11,10 @@ import pytest
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.model.task import Health, Reason, Task, TaskState
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.patience import PATIENCE_S
 from tests.support.shop_hosts import view
 from tools.rig.fleet import Fleet, fleet
 
@@ -251,3 +253,41 @@ def test_an_engine_without_an_address_range_left_is_told_and_waited_for(
 
 def reasons(hosts: Fleet) -> set[Reason]:
     return {task.status.reason for task in view(hosts).tasks.values()}
+
+
+# --- Docker's own command line --------------------------------------------------------------------
+
+
+def test_dockers_command_line_deploys_scales_reads_and_removes_a_stack(hosts: Fleet) -> None:
+    def docker(*arguments: str) -> str:
+        command = ["docker", "--host", f"unix://{hosts.folder}/b.data/docker.sock", *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
+        assert 0 == done.returncode, done.stderr
+        return done.stdout
+
+    (hosts.folder / "word").write_text("sesame\n")
+    web = {
+        "image": IMAGE,
+        "command": ["sh", "-c", "cat /run/secrets/word; exec sleep 1000"],
+        "secrets": ["word"],
+        "stop_signal": "SIGKILL",
+        "deploy": {"update_config": {"monitor": "100ms"}},
+    }
+    stack = {"version": "3.8", "services": {"web": web}, "secrets": {"word": {"file": "word"}}}
+    file = hosts.folder / "swarm.yml"
+    file.write_text(json.dumps(stack))
+    docker("stack", "deploy", "--resolve-image", "never", "--compose-file", str(file), "t")
+    docker("service", "scale", "t_web=2")
+    assert "t_web 2/2\n" == docker("stack", "services", "--format", "{{.Name}} {{.Replicas}}", "t")
+    eventually(lambda: 2 == docker("service", "logs", "t_web").count("| sesame\n"))
+    tasks = json.loads(docker("inspect", *docker("service", "ps", "--quiet", "t_web").split()))
+    addresses = {task["NetworksAttachments"][0]["Addresses"][0] for task in tasks}
+    assert {f"{task.addresses['t_default']}/20" for task in live(hosts)} == addresses
+    docker("stack", "rm", "t")
+    assert "" == docker("secret", "ls", "--quiet", "--filter", "name=t_")
+    assert "" == docker("network", "ls", "--quiet", "--filter", "scope=swarm")
+    eventually(lambda: not hosts.running("t_web"))
+
+
+def live(hosts: Fleet) -> list[Task]:
+    return [task for task in view(hosts).tasks.values() if task.is_live]

@@ -7,7 +7,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshswarm.api.docker.bodies import Json, json_of, unknown_fields
-from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
+from meshswarm.api.docker.endpoint import client_for, endpoint, state_for, version_of
 from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.lookup import find
 from meshswarm.api.docker.query import flag, object_version, out_of_sequence
@@ -104,7 +104,7 @@ async def update_service(request: Request) -> Response:
     if goes_back == "previous":
         command, warnings = changes.rollback(view, service), list[str]()
     else:
-        command, warnings = changes.update(view, service, posted)
+        command, warnings = changes.update(view, service, posted, version_of(request))
     warnings += await take_login(request, view, command)
     try:
         await client.propose(command)

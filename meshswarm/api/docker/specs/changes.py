@@ -6,6 +6,7 @@ from attrs import evolve
 
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.specs.merging import merged
+from meshswarm.api.docker.specs.old_clients import with_newer_fields
 from meshswarm.api.docker.specs.reading import Surroundings, our_spec
 from meshswarm.api.docker.specs.shape import as_swarm_keeps
 from meshswarm.api.docker.specs.wording import reworded, wording_of
@@ -18,6 +19,7 @@ from meshswarm.ids import Version
 from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
 from meshswarm.registries.pins import known_digest, pinned
@@ -87,9 +89,16 @@ def name_taken(name: str) -> Conflict:
     return Conflict(f"name conflicts with an existing object: service {name} already exists")
 
 
-def update(view: View, service: Service, posted: Json) -> tuple[PostService, list[str]]:
-    """Return the command that makes the posted changes, and warnings."""
+def update(
+    view: View, service: Service, posted: Json, version: tuple[int, ...] | None = None
+) -> tuple[PostService, list[str]]:
+    """Return the command that makes the posted changes, and warnings.
+
+    `version` is that of the client's API; None for a client that knows all fields.
+    """
     present, shown = service.spec, shown_spec(view, service)
+    if version is not None:
+        posted = with_newer_fields(posted, shown, version)
     if posted.get("Name", present.name) != present.name:
         raise Unsupported("renaming services is not supported")
     around = Surroundings(view, swarm_networks(view), present)
@@ -99,6 +108,8 @@ def update(view: View, service: Service, posted: Json) -> tuple[PostService, lis
     _refuse(found.faults)
     if after.mode is not present.mode:
         raise Unsupported("service mode change is not allowed")
+    if _full_name(after.task.image) == _full_name(before.task.image):
+        after = evolve(after, task=evolve(after.task, image=before.task.image))
     spec = evolve(merged(before, after, present), stack=present.stack)
     _refuse(_beyond_runtime(present, spec))
     _check_schedule(spec)
@@ -114,6 +125,12 @@ def update(view: View, service: Service, posted: Json) -> tuple[PostService, lis
         restarts=is_forced or spec.mode.is_job,  # Swarm runs a job again at each update
     )
     return command, found.warnings
+
+
+def _full_name(image: str | None) -> tuple[str, str]:
+    """Return name and digest. Docker's command line respells the name, even when it only scales."""
+    name, _, digest = (image or "").partition("@")
+    return familiar(name), digest
 
 
 def rollback(view: View, service: Service) -> PostService:

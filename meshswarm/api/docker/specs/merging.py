@@ -42,11 +42,13 @@ def merged(before: Any, after: Any, present: Any, *, name: str = "") -> Any:
 
 def _merged_items(before: Sequence[Any], after: Sequence[Any], present: Sequence[Any]) -> list[Any]:
     old, new, own = _by_key(before), _by_key(after), _by_key(present)
-    shown = [
-        merged(old[key], item, own[key]) if key in old and key in own else item
+    items = {
+        key: merged(old[key], item, own[key]) if key in old and key in own else item
         for key, item in new.items()
-    ]
-    return shown + [item for key, item in own.items() if key not in old and key not in new]
+    }
+    items |= {key: item for key, item in own.items() if key not in old and key not in new}
+    # Docker's command line sorts mounts at every update, which must not replace the tasks.
+    return list(present if items == own else items.values())
 
 
 def _by_key(items: Sequence[Any]) -> dict[tuple[Hashable, int], Any]:
