@@ -59,7 +59,6 @@ async def test_a_container_has_our_name_and_labels(ground: DockerGround) -> None
             "io.meshswarm.slot": "1",
             "io.meshswarm.revision": "1",
             "io.meshswarm.fencing": "1.1",
-            "com.docker.stack.namespace": "demo",
             "com.docker.swarm.node.id": NODE,
             "com.docker.swarm.service.id": SERVICE,
             "com.docker.swarm.service.name": f"demo_{SERVICE}",

@@ -283,6 +283,8 @@ def test_dockers_command_line_deploys_scales_reads_and_removes_a_stack(hosts: Fl
     tasks = json.loads(docker("inspect", *docker("service", "ps", "--quiet", "t_web").split()))
     addresses = {task["NetworksAttachments"][0]["Addresses"][0] for task in tasks}
     assert {f"{task.addresses['t_default']}/20" for task in live(hosts)} == addresses
+    of_stack = ("ps", "--quiet", "--filter", "label=com.docker.stack.namespace=t")
+    assert 2 == sum(len(engine.docker(*of_stack).split()) for engine in hosts.engines.values())
     docker("stack", "rm", "t")
     assert "" == docker("secret", "ls", "--quiet", "--filter", "name=t_")
     assert "" == docker("network", "ls", "--quiet", "--filter", "scope=swarm")
