@@ -14,6 +14,8 @@ _NAME = re.compile(r"[^\s=\x00-][^\s=\x00]{0,254}")
 
 _NUMBER = re.compile(r"[0-9]{1,9}")
 _NUMBERS = ("replicas", "to")
+_LIST = "volumes"
+"""The field with several names, separated by spaces. Each becomes an argument."""
 
 
 @frozen
@@ -37,14 +39,15 @@ class Verb:
     def arguments(self, fields: Mapping[str, str]) -> list[str]:
         """Return the arguments of `meshswarm`. Raises `Invalid` if a field does not fit."""
         for name in filter(None, (part[1] for part in Formatter().parse(self.command))):
-            is_number = name in _NUMBERS
-            if not (_NUMBER if is_number else _NAME).fullmatch(fields.get(name, "")):
+            is_number, text = name in _NUMBERS, fields.get(name, "")
+            values = text.split(" ") if name == _LIST else [text]
+            if not all(map((_NUMBER if is_number else _NAME).fullmatch, values)):
                 raise Invalid(f"`{name}` must be a {'whole number' if is_number else 'name'}")
         return self.words(fields)
 
     def words(self, fields: Mapping[str, str]) -> list[str]:
         """Return the arguments of `meshswarm`, without checking the fields."""
-        return [word.format_map(fields) for word in self.command.split()]
+        return self.command.format_map(fields).split(" ")
 
 
 _ADMIN = AccessRole.ADMIN
@@ -79,9 +82,9 @@ VERBS: Mapping[str, Verb] = {
     "node-pause": Verb("node pause {node}", "{node} takes no new tasks.", _ADMIN, waits=False),
     "node-activate": Verb("node activate {node}", "{node} takes tasks again.", _ADMIN, waits=False),
     "volume-forget": Verb(
-        "volume forget {volume} --node {node}",
-        "Tasks may start without the data of {volume}.",
+        "volume forget {volumes} --node {node}",
+        "Tasks may start without the data of {volumes}.",
         waits=False,
-        question="Start with an empty {volume}? Its data stays behind on {node}.",
+        question="Start without the data in {volumes}? It stays behind on {node}.",
     ),
 }

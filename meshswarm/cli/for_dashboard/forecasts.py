@@ -47,7 +47,7 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
     services = [one for one in found.services if one.name in touched]
     unserved = {row.service for row in rows if any(kind == NOBODY for _, kind in row.spans)}
     out = {one.name for one in services if one.is_out}
-    away = [one for one in services if one.name in unserved - out]
+    away = [one for one in services if one.name in unserved - out and one.longest_outage_ms]
     short = {row.service for row in rows if row.reason} - out
 
     def badness(row: SlotRow) -> tuple[bool, bool, bool]:

@@ -37,7 +37,7 @@ def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]
         {
             "stack": made.stack,
             "services": [_row(one, states.before) for one in services],
-            "forecast": outcome(foreseen, rows) if foreseen else None,
+            "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
         },
     )
 
@@ -68,7 +68,7 @@ def _row(planned: PlannedService, before: View) -> dict[str, object]:
     present = before.service_named(planned.name)
     live = [task for task in before.tasks_of(present.id) if task.is_live] if present else []
     placed = [task.node for task in planned.tasks if task.node]
-    what = [str(change) for change in planned.changes]
+    what = [str(change).replace(" -> ", " → ") for change in planned.changes]
     if planned.action == "create" and planned.tasks:
         what.append(count(len(planned.tasks), "task"))
     elif planned.action in ("keep", "remove") and live:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import httpx2
 import pytest
@@ -11,7 +12,7 @@ from attrs import evolve
 from typer.main import get_command
 
 from meshswarm.api.backend import LOCAL_ADMIN
-from meshswarm.api.dashboard import children
+from meshswarm.api.dashboard import children, terminal
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.cli.main import app
 from meshswarm.errors import MeshswarmError, Unavailable
@@ -22,7 +23,7 @@ from tests.support.http_api import free_address, new_client, new_secret, on_sock
 from tests.support.managers import idle_service, managers, until
 from tests.support.patience import PATIENCE_S
 
-FIELDS = {"service": "web", "job": "j", "node": "n1", "volume": "v", "replicas": "2", "to": "1"}
+FIELDS = {"service": "web", "job": "j", "node": "n1", "volumes": "v w", "replicas": "2", "to": "1"}
 SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",))
 
 
@@ -65,6 +66,7 @@ def test_each_verb_is_a_command_and_detaches_if_it_can(verb):
         ("do/service-rm", "service=%ff", 400, "UTF-8"),
         ("do/service-rm", "service=" + "a" * 5_000, 413, "at most"),
         ("do/service-scale", "service=web&replicas=-1", 400, "whole number"),
+        ("do/volume-forget", "volumes=v+--force&node=n1", 400, "`volumes` must be a name"),
         ("what-if", "node=n1&event=melts", 400, "kill or drain"),
         ("deploy/plan", "file=" + "a" * 300_000, 413, "at most"),
         ("terminal/none", "command=sh", 404, "none"),
@@ -120,6 +122,15 @@ async def test_a_deploy_removes_nothing_that_its_plan_did_not_show(tmp_path):
         answer = await http.post("/ui/deploy", data={"file": one, "name": "shop"})
         assert "would also remove shop_db" in last_pieces(answer)
         assert 2 == len(backend.view.services)
+
+
+async def test_nobody_types_into_the_terminal_of_another_client(tmp_path):
+    async with as_client(tmp_path, Access()) as (_, backend, http), on_socket(backend) as owner:
+        pipe = AsyncMock()
+        terminal._open[backend] = {"key": terminal._Terminal(LOCAL_ADMIN, pipe)}
+        assert 404 == (await http.post("/ui/terminal/t/key", content="a")).status_code
+        assert 204 == (await owner.post("/ui/terminal/t/key", content="b")).status_code
+    pipe.write.assert_awaited_once_with(b"b")
 
 
 class Script:

@@ -25,6 +25,7 @@ from meshswarm.api.dashboard.models.words import (
     Tone,
     as_sentence,
 )
+from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.why import summary_of
 from meshswarm.control.why_job import why_job
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
@@ -191,7 +192,7 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     service, name, stack = state.service, state.name, state.service.spec.stack
     run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
     if run is not None and run.job_id is not None:
-        return []
+        return job_buttons(view, service)
     is_trouble = state.condition.tone in (Tone.DOWN, Tone.WARN)
     found = [evolve(state.button, is_advised=is_trouble)] if state.button else []
     if rollout is not None and rollout.is_under_way:
@@ -203,6 +204,7 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     if service.spec.mode is Mode.REPLICATED:
         question = f"How many replicas should {name} have?"
         found.append(scale_button("Scale", name, stack, service.spec.replicas, question))
+    found.append(service_button("rm", "Remove", name, stack))
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)

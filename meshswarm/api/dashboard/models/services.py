@@ -10,6 +10,7 @@ from attrs import evolve, frozen
 from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_button, service_button
 from meshswarm.api.dashboard.models.replicas import Replica, explanation, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
+from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
 from meshswarm.control.slot_steps import slots_wanted
 from meshswarm.ids import NodeId
 from meshswarm.model.job import RunPhase
@@ -177,7 +178,10 @@ def _with_cause(
     service, button = state.service, None
     name, stack = service.spec.name, service.spec.stack
     is_new = rollout is not None and replica.task and replica.task.revision == rollout.revision
-    if replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
+    is_stuck = replica.reason in (Reason.NODE_DOWN, Reason.NO_SUITABLE_NODE)
+    if is_stuck and (forget := forget_button(view, service, replica.slot.number)):
+        button = forget
+    elif replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
         button = None  # only the host can help
     elif is_new and (back := way_back(view, service)):
         button = back
@@ -225,9 +229,11 @@ def _of_a_run(
     run, spec = view.runs[state.service.id], state.service.spec
     state = evolve(state, since_ms=run.ended_at_ms or run.started_at_ms)
     if run.phase is RunPhase.FAILED:
-        again = (
-            None if run.job_id else service_button("restart", "Run again", spec.name, spec.stack)
+        again = next(
+            (one for one in job_buttons(view, state.service) if one.verb == "job-run"), None
         )
+        if run.job_id is None:
+            again = service_button("restart", "Run again", spec.name, spec.stack)
         state = evolve(state, cause="Run failed", detail=run.message, button=again)
         return evolve(state, condition=Condition.FAILING, verdict="has failed")
     troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
