@@ -5,10 +5,8 @@ costs only what has changed. Persistent maps have no stable order, so code that 
 anything must use the sorted methods here.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from enum import Enum
+from collections.abc import Iterable
 from itertools import chain
-from operator import attrgetter
 from typing import Any, TypeVar
 
 from attrs import evolve, frozen
@@ -21,7 +19,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm
-from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
+from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
@@ -37,45 +35,13 @@ from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookup import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
+from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
+from meshswarm.store.tables import PlainRow as PlainRow
+from meshswarm.store.tables import PlainTable as PlainTable
+from meshswarm.store.tables import Row as Row
+from meshswarm.store.tables import Table as Table
 
 Id = TypeVar("Id", bound=str)
-
-
-class Table(Enum):
-    """The tables that clients can read and watch."""
-
-    NODES = "nodes"
-    SERVICES = "services"
-    REVISIONS = "revisions"
-    STACKS = "stacks"
-    TASKS = "tasks"
-    CONFIGS = "configs"
-    ROLLOUTS = "rollouts"
-    SECRETS = "secrets"
-    KEPT_FILES = "kept_files"
-    SECRETS_KEYS = "secrets_keys"
-    RUNS = "runs"
-    JOBS = "jobs"
-    HELD_VOLUMES = "held_volumes"
-    MEMBERS = "members"
-    JOIN_TOKENS = "join_tokens"
-    CLUSTER_LOCKS = "cluster_locks"
-    NETWORKS = "networks"
-    HTTP_ENTRIES = "http_entries"
-    CERTIFICATES = "certificates"
-    CREDENTIALS = "credentials"
-    DOCKER_SWARMS = "docker_swarms"
-    REGISTRY_LOGINS = "registry_logins"
-    IMAGES = "images"
-    VOLUME_TRANSFERS = "volume_transfers"
-    POSTED_SERVICES = "posted_services"
-    DECLARED_NETWORKS = "declared_networks"
-    ALERT_RECEIVERS = "alert_receivers"
-    ALERTS = "alerts"
-    NOTIFICATIONS = "notifications"
-
-    __hash__ = object.__hash__
-    """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
 
 
 Key = tuple[Table, str]
@@ -271,77 +237,6 @@ def task_order(task: Task) -> tuple[int, str, int, str]:
     """Return the sort key by which tasks are shown and considered."""
     return (task.slot, "" if task.slot else task.node_id or "", task.created_at_ms, task.id)
 
-
-# --- from rows ----------------------------------------------------------------------------------
-
-PlainRow = (
-    HeldVolumes
-    | Member
-    | JoinToken
-    | ClusterLock
-    | Network
-    | HttpEntry
-    | Certificate
-    | Credential
-    | DockerSwarm
-    | RegistryLogin
-    | Image
-    | VolumeTransfer
-    | PostedService
-    | DeclaredNetwork
-    | Receiver
-    | Alert
-    | Notification
-)
-"""The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
-
-Row = (
-    Node
-    | Service
-    | Revision
-    | Stack
-    | Task
-    | ClientSession
-    | Config
-    | Rollout
-    | Secret
-    | KeptFile
-    | SecretsKey
-    | Run
-    | Job
-    | PlainRow
-)
-"""The rows that the tables hold."""
-
-
-@frozen
-class PlainTable:
-    """A table without indexes: the class of its rows, and the key of a row."""
-
-    kind: type[PlainRow]
-    key_of: Callable[[Any], str]
-
-
-PLAIN_TABLES: Mapping[Table, PlainTable] = {
-    Table.HELD_VOLUMES: PlainTable(HeldVolumes, attrgetter("key")),
-    Table.MEMBERS: PlainTable(Member, attrgetter("id")),
-    Table.JOIN_TOKENS: PlainTable(JoinToken, attrgetter("id")),
-    Table.CLUSTER_LOCKS: PlainTable(ClusterLock, attrgetter("key_id")),
-    Table.NETWORKS: PlainTable(Network, attrgetter("name")),
-    Table.HTTP_ENTRIES: PlainTable(HttpEntry, lambda _: ENTRY),
-    Table.CERTIFICATES: PlainTable(Certificate, attrgetter("name")),
-    Table.CREDENTIALS: PlainTable(Credential, attrgetter("id")),
-    Table.REGISTRY_LOGINS: PlainTable(RegistryLogin, attrgetter("host")),
-    Table.IMAGES: PlainTable(Image, attrgetter("digest")),
-    Table.VOLUME_TRANSFERS: PlainTable(VolumeTransfer, attrgetter("id")),
-    Table.POSTED_SERVICES: PlainTable(PostedService, attrgetter("service_id")),
-    Table.DECLARED_NETWORKS: PlainTable(DeclaredNetwork, attrgetter("use.name")),
-    Table.DOCKER_SWARMS: PlainTable(DockerSwarm, attrgetter("name")),
-    Table.ALERT_RECEIVERS: PlainTable(Receiver, attrgetter("name")),
-    Table.ALERTS: PlainTable(Alert, attrgetter("key")),
-    Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
-}
-"""A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""
 
 _PLAIN_TABLE_OF = {plain.kind: table for table, plain in PLAIN_TABLES.items()}
 
