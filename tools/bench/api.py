@@ -42,7 +42,7 @@ from tools.bench.scale import (
     watching,
 )
 
-SETTLE_S = 10.0
+SETTLE_S = 20.0
 PING_S = 0.02
 LISTS = 5
 
@@ -95,6 +95,9 @@ async def pinging(socket: Path) -> AsyncIterator[list[float]]:
     async with asyncio.TaskGroup() as group:
         group.create_task(asyncio.to_thread(ping), name="ping")
         try:
+            await asyncio.sleep(
+                1
+            )  # the connection is made first, and not behind those of the block
             yield waits
         finally:
             is_over = True
@@ -204,6 +207,8 @@ async def measure(lab: Lab, wanted: argparse.Namespace) -> None:
         await busy(lab, socket, pid, view, wanted.seconds / 3)
         for stream in streams.values():
             stream.cancel()
+    if lab.leader() != leader["name"]:
+        raise RuntimeError("the leader has changed, so the figures are not those of a leader")
 
 
 def main() -> None:
@@ -213,7 +218,7 @@ def main() -> None:
     parser.add_argument("--tasks", type=int, default=30_000)
     parser.add_argument("--dashboards", type=int, default=200)
     parser.add_argument("--agents", type=int, default=100)
-    parser.add_argument("--seconds", type=float, default=60, help="the length of a measurement")
+    parser.add_argument("--seconds", type=float, default=120, help="the length of a measurement")
     wanted = parser.parse_args()
     with managers(wanted.agents) as (lab, plan):
         lab.leader()
