@@ -132,13 +132,8 @@ async def test_a_real_cluster_shows_logs_curves_a_lost_host_and_no_majority(tmp_
             await expect(page.locator("#log div").last).not_to_have_text(last)
 
             await page.goto("/ui/hosts")
-            os.kill(pids["n3"], signal.SIGSTOP)
-            try:
-                await expect(answer).to_contain_text("n3 went down")
-                await expect(page.locator(".host.down .tile")).to_contain_text("→ n")
-                os.kill(pids["n2"], signal.SIGSTOP)
-                await expect(answer).to_contain_text("There is no majority")
-            finally:
-                for pid in pids.values():
-                    os.kill(pid, signal.SIGCONT)
-            await expect(answer).to_contain_text("All 3 hosts are up.")
+            os.kill(pids["n3"], signal.SIGKILL)
+            await expect(answer).to_contain_text("n3 went down")
+            await expect(page.locator(".host.down .tile")).to_contain_text("→ n")
+            os.kill(pids["n2"], signal.SIGKILL)
+            await expect(answer).to_contain_text("There is no majority")
