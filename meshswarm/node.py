@@ -19,6 +19,8 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.cluster import unlocking_clients
 from meshswarm.cluster.alerts.notifier import Notifier
+from meshswarm.cluster.autoscale.autoscaler import Autoscaler
+from meshswarm.cluster.autoscale.sources import sources_of
 from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
 from meshswarm.cluster.data_protection import wrapping_for
@@ -163,6 +165,7 @@ async def _serve(
                 )
                 certificates = CertificateKeeper(manager, endpoint)
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
+            autoscaler = manager and Autoscaler(manager, endpoint, sources_of(manager, agent.reach))
             running = [
                 parts.create_task(part.run(), name=name)
                 for name, part in (
@@ -171,6 +174,7 @@ async def _serve(
                     ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
                     ("backups", manager and BackupRunner(manager, agent.reach)),
                     ("alerts", manager and Notifier(manager, identity_of(settings).cluster_name)),
+                    ("autoscale", autoscaler),
                     ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),

@@ -18,6 +18,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount
+from meshswarm.store.handlers import autoscale
 from meshswarm.store.view import View
 
 MAX_CHANGES = 6
@@ -64,6 +65,8 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
         present = view.service_named(spec.name)
         if present is not None:
             spec = with_kept_data(spec, present.spec, loaded.writable)
+        if spec.autoscale is not None:
+            return autoscale.with_kept_replicas(view, spec)
         if spec.name not in loaded.without_replicas or present is None:
             return spec
         is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
@@ -118,7 +121,8 @@ def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
         present = view.service_named(service.name)
         if present is not None and present.spec.replicas != service.replicas:
             numbers = f"{present.spec.replicas} -> {service.replicas}"
-            yield f"{service.name}: replicas {numbers}, as the file says"
+            why = "within its new limits" if service.autoscale else "as the file says"
+            yield f"{service.name}: replicas {numbers}, {why}"
 
 
 def project_paths(*views: View) -> dict[str, str]:

@@ -14,6 +14,7 @@ ADMIN, DEPLOY, VIEW = AccessRole.ADMIN, AccessRole.DEPLOY, AccessRole.VIEW
 
 NEEDS: Mapping[str, Need] = {
     "applied": Need(VIEW),
+    "autoscale.status": Need(VIEW),
     "backup": Need(ADMIN, "backing up the cluster"),
     # `http_access` lets only admins use these for other clients.
     "credential.end": Need(VIEW),

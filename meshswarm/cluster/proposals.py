@@ -275,6 +275,14 @@ class Proposals:
             raise Unavailable(f"this manager has not applied entry {index} yet") from None
         return self._driver.hub.view
 
+    async def ask_leader(self, method: str, body: object) -> Reply | None:
+        """Return the leader's answer; None if this manager leads. Raises `Unavailable`."""
+        deadline = self._deadline()
+        leader = await self._leader(deadline)
+        if leader is None:
+            return None
+        return await self._ask(leader, Lane.DATA, method, body, deadline=deadline)
+
     # --- finding the leader -------------------------------------------------------------------
 
     async def _leader(self, deadline: float) -> Peer | None:

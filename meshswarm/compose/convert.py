@@ -24,6 +24,7 @@ from meshswarm.compose import (
     sharing,
 )
 from meshswarm.compose.assembly import Read
+from meshswarm.compose.autoscale import with_autoscale
 from meshswarm.compose.cursor import Cursor, Section
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.files import Content, Definitions, definitions, reload_of, uses_of
@@ -164,6 +165,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         ),
         task=_task(stack, section, deploy),
     )
+    spec = with_autoscale(spec, own)
     _check_init_steps(section, spec)
     return placeholders.with_labels(with_route(spec, own))
 
@@ -174,9 +176,10 @@ def _check_init_steps(section: Section, spec: ServiceSpec) -> None:
     The other tasks would not wait for them.
     """
     steps = spec.task.options.get("pre_start", ())
-    if (spec.replicas <= 1 and not spec.mode.is_global) or all(s.get("per_replica") for s in steps):
+    most = spec.autoscale.max if spec.autoscale else spec.replicas
+    if (most <= 1 and not spec.mode.is_global) or all(s.get("per_replica") for s in steps):
         return
-    tasks = "a task on every node" if spec.mode.is_global else f"{spec.replicas} replicas"
+    tasks = "a task on every node" if spec.mode.is_global else f"{most} replicas"
     section.at("pre_start").cannot_run(
         f"cannot run once for {tasks} yet: write `per_replica: true` to run it before each of them,"
         " or make it a service of its own, and let this one wait for it: `depends_on` with"

@@ -8,6 +8,7 @@ from attrs import Factory, evolve, field, frozen
 from attrs.validators import and_, ge, gt, le, optional
 
 from meshswarm.ids import ServiceId, Version
+from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.file import FileUse, Reload
 from meshswarm.model.network import EndpointMode, NetworkMode, NetworkUse, Port
@@ -237,7 +238,7 @@ class TaskSpec:
 
 @frozen(kw_only=True)
 class ServiceSpec:
-    """A service as its user wants it. The cluster never changes it."""
+    """A service as its user wants it. The cluster changes only autoscaled `replicas`."""
 
     name: str
     """The full name, unique in the cluster: `STACK_SERVICE`, or a plain name without a stack."""
@@ -274,6 +275,8 @@ class ServiceSpec:
     endpoint_mode: EndpointMode = EndpointMode.VIP
     backup: BackupSpec | None = None
     """The backup of a volume that a job's run makes, in place of running tasks."""
+    autoscale: Autoscale | None = None
+    """How `replicas` follows the load; None for a fixed number."""
     task: TaskSpec
 
     def __attrs_post_init__(self) -> None:

@@ -12,6 +12,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.model.access import AccessRole
 from meshswarm.store import (
     alert_commands,
+    autoscale_commands,
     commands,
     credential_commands,
     docker_commands,
@@ -31,6 +32,7 @@ from meshswarm.store import command_phrases as say
 from meshswarm.store.handlers import (
     agents,
     alerts,
+    autoscale,
     configs,
     credentials,
     docker_objects,
@@ -190,6 +192,13 @@ REGISTRY: Mapping[type, Row] = {
     alert_commands.RemoveReceiver: Row(alerts.remove_receiver, "remove alert receiver {name}"),
     alert_commands.CheckReceiver: Row(alerts.check_receiver, "test alert receiver {name}"),
     # Managers
+    autoscale_commands.StepReplicas: Row(
+        autoscale.step_replicas,
+        lambda c, view: (
+            f"autoscale {say.Phrases(c, view)['service_id']} from {c.step.before} "
+            f"to {c.step.after}: {c.step.message}"
+        ),
+    ),
     alert_commands.ChangeAlerts: Row(
         alerts.change_alerts, lambda c, _: f"alerts: {len(c.put)} firing, {len(c.ended)} over"
     ),

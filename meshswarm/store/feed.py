@@ -14,6 +14,7 @@ from meshswarm import codec
 from meshswarm.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.alert import Alert, Notification, Receiver
+from meshswarm.model.autoscale import Scaling
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -74,6 +75,7 @@ class Delta:
     alert_receivers: tuple[Receiver, ...] = ()
     alerts: tuple[Alert, ...] = ()
     notifications: tuple[Notification, ...] = ()
+    scalings: tuple[Scaling, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -8,6 +8,7 @@ from typing import Any
 from attrs import frozen
 
 from meshswarm.model.alert import Alert, Notification, Receiver
+from meshswarm.model.autoscale import Scaling
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -62,6 +63,7 @@ class Table(Enum):
     ALERT_RECEIVERS = "alert_receivers"
     ALERTS = "alerts"
     NOTIFICATIONS = "notifications"
+    SCALINGS = "scalings"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -85,6 +87,7 @@ PlainRow = (
     | Receiver
     | Alert
     | Notification
+    | Scaling
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -133,5 +136,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.ALERT_RECEIVERS: PlainTable(Receiver, attrgetter("name")),
     Table.ALERTS: PlainTable(Alert, attrgetter("key")),
     Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
+    Table.SCALINGS: PlainTable(Scaling, attrgetter("service_id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

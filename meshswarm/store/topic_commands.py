@@ -1,6 +1,7 @@
 """Unite the commands that are defined in the modules of their topics."""
 
 from meshswarm.store.alert_commands import AlertCommand
+from meshswarm.store.autoscale_commands import StepReplicas
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
@@ -54,4 +55,5 @@ TopicCommand = (
     | ImageCommand
     | DockerCommand
     | AlertCommand
+    | StepReplicas
 )

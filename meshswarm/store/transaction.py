@@ -146,6 +146,7 @@ class Transaction:
             self.drop_rollout(service.id)
             self.drop_run(service.id)
             self.drop_row(Table.POSTED_SERVICES, service.id)
+            self.drop_row(Table.SCALINGS, service.id)
             self.prune_revisions(service.id, keep=0)
 
     def put_revision(self, revision: Revision) -> None:

@@ -14,6 +14,7 @@ from immutables import Map
 
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.alert import Alert, Notification, Receiver
+from meshswarm.model.autoscale import Scaling
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -109,6 +110,7 @@ class View:
     alert_receivers: Map[str, Receiver] = Map()
     alerts: Map[str, Alert] = Map()
     notifications: Map[str, Notification] = Map()
+    scalings: Map[ServiceId, Scaling] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()

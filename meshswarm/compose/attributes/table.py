@@ -5,6 +5,7 @@ attributes, and the reference is this table as text. To support another attribut
 """
 
 from meshswarm.compose import (
+    autoscale,
     container,
     dependencies,
     files,
@@ -467,7 +468,7 @@ TABLE: Table = {
         *_under("services.*.ports.*", *PORT),
         *_under("services.*.volumes.*", *_MOUNT),
         *_under("services.*.healthcheck", *HEALTHCHECK),
-        *_under("services.*.x-meshswarm", *http.ATTRIBUTES),
+        *_under("services.*.x-meshswarm", *http.ATTRIBUTES, *autoscale.ATTRIBUTES),
         *_under("services.*.x-meshswarm.probes", *PROBES),
         *_under("services.*.x-meshswarm.update_config", *OWN_ROLLOUT),
         *_under("services.*.x-meshswarm.rollback_config", *OWN_ROLLOUT),

@@ -54,7 +54,7 @@ def _update(transaction: Transaction, before: Service, command: PostService) -> 
         users.put_service(transaction, PutService(spec=evolve(spec, task=before.spec.task)))
         back = RollBackService(service_id=before.id, revision=command.back_to)
         return rollouts.roll_back_service(transaction, back)
-    effects = users.put_service(transaction, PutService(spec=spec))
+    effects = users.put_service(transaction, PutService(spec=spec, version=before.version))
     if transaction.view.services[before.id].revision != before.revision:
         return effects
     if command.restarts:

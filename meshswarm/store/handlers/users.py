@@ -19,7 +19,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.dependency_cycles import refuse_circle
 from meshswarm.store.docker_swarm_rows import swarm_of
-from meshswarm.store.handlers import cron_services, files, jobs, runs
+from meshswarm.store.handlers import autoscale, cron_services, files, jobs, runs
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out
 from meshswarm.store.job_commands import RemoveJob
 from meshswarm.store.revisions import note_dependencies, put_revision
@@ -55,7 +55,10 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
             transaction.drop_service(service)
             effects.append((service.spec.name, "removed"))
     before = transaction.view.services
-    put = {wanted.name: _put(transaction, wanted) for wanted in spec.services}
+    put = {
+        wanted.name: _put(transaction, autoscale.with_kept_replicas(transaction.view, wanted))
+        for wanted in spec.services
+    }
     refuse_circle(transaction.view, names)
     effects += jobs.put_jobs(transaction, spec)
     effects += (put | dict(restart_dependents(transaction, before))).items()
@@ -97,7 +100,10 @@ def put_service(transaction: Transaction, command: PutService) -> Effects:
         found = "is gone" if present is None else f"is at version {present.version}"
         raise Conflict(f"service {command.spec.name} {found}, not at {command.version}")
     before = transaction.view.services
-    effect = _put(transaction, command.spec)
+    spec = command.spec
+    if command.version is None:  # else the user has seen the present number of replicas
+        spec = autoscale.with_kept_replicas(transaction.view, spec)
+    effect = _put(transaction, spec)
     refuse_circle(transaction.view, [command.spec.name])
     if command.spec.stack is not None:
         _touch_stack(transaction, command.spec.stack, changed=effect != "unchanged")
@@ -224,6 +230,7 @@ def _put(transaction: Transaction, spec: ServiceSpec) -> str:
         raise Invalid(
             f"service {spec.name} asks for {spec.replicas} replicas; at most {MAX_REPLICAS}"
         )
+    autoscale.check(spec)
     present = view.service_named(spec.name)
     if present is None:
         if len(view.services) >= MAX_SERVICES:
@@ -239,6 +246,7 @@ def _put(transaction: Transaction, spec: ServiceSpec) -> str:
     if present.spec == spec:
         return "unchanged"
     effect = _change(transaction, present, spec)
+    autoscale.follow(transaction, present, spec)
     note_dependencies(transaction, present.id)
     return effect
 

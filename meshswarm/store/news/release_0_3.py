@@ -10,6 +10,7 @@ from meshswarm.model.alert import (
     Receiver,
     ReceiverKind,
 )
+from meshswarm.model.autoscale import Autoscale, Metric, Period, Scaling, Step, StepReason, Target
 from meshswarm.model.credential import Credential, CredentialKind
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm, ShownToken
@@ -23,6 +24,7 @@ from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.alert_commands import AlertCommand
+from meshswarm.store.autoscale_commands import StepReplicas
 from meshswarm.store.credential_commands import CredentialCommand
 from meshswarm.store.docker_commands import DockerCommand
 from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
@@ -68,6 +70,11 @@ NEWS |= News(
     tables=frozenset({Table.ALERT_RECEIVERS, Table.ALERTS, Table.NOTIFICATIONS}),
 )
 NEWS |= News(classes=frozenset(get_args(AlertCommand)))
+NEWS |= News(
+    classes=frozenset({Autoscale, Metric, Period, Target, Scaling, Step, StepReason, StepReplicas}),
+    attributes={ServiceSpec: frozenset({"autoscale"})},
+    tables=frozenset({Table.SCALINGS}),
+)
 NEWS |= News(
     classes=frozenset({BackupSpec}),
     attributes={ServiceSpec: frozenset({"backup"})},

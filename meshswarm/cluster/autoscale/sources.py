@@ -1,0 +1,17 @@
+"""List the sources of measures that a manager has."""
+
+from collections.abc import Awaitable, Callable
+
+from meshswarm.cluster.autoscale.source import Source
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import NodeLink
+
+
+def sources_of(
+    manager: ManagerNode,
+    reach: Callable[[NodeId], Awaitable[NodeLink]],
+) -> list[Source]:
+    """Return the manager's sources. `reach` gives the way to a node's agent."""
+    sources: list[Source] = []
+    return sources

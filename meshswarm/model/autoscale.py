@@ -1,0 +1,218 @@
+"""Define autoscaling: a service's setting, its measures, and the steps that were taken."""
+
+import math
+from collections.abc import Mapping
+from enum import Enum
+
+from attrs import Factory, field, frozen
+from attrs.validators import and_, ge, gt, le, max_len, optional
+
+from meshswarm.ids import ServiceId, Version
+
+MAX_SCALED = 100_000
+"""The largest `max` of autoscaling."""
+
+MAX_PERIODS = 32
+"""How many entries the schedule of an autoscaled service may have."""
+
+MAX_WAIT_S = 31 * 86_400
+"""The longest window, idle time and scheduled period of autoscaling, in seconds."""
+
+KEPT_STEPS = 10
+"""How many steps of autoscaling the cluster keeps for each service."""
+
+_COUNT = and_(ge(0), le(MAX_SCALED))
+_TIME = and_(gt(0), le(MAX_WAIT_S))
+
+
+class Metric(Enum):
+    """What a target is about."""
+
+    CPU = "cpu"
+    MEMORY = "memory"
+    REQUESTS = "requests_per_s"
+    CONNECTIONS = "connections"
+    LATENCY = "latency_p95"
+    COMMAND = "command"
+    PROMETHEUS = "prometheus"
+
+    @property
+    def is_of_tasks(self) -> bool:
+        """Return whether each task is measured by itself, in percent."""
+        return self in (Metric.CPU, Metric.MEMORY)
+
+    @property
+    def is_total(self) -> bool:
+        """Return whether the measure is an amount that the replicas share."""
+        return not self.is_of_tasks and self is not Metric.LATENCY
+
+    @property
+    def is_external(self) -> bool:
+        """Return whether the measure comes from outside the cluster."""
+        return self in (Metric.COMMAND, Metric.PROMETHEUS)
+
+    def shown(self, value: float) -> str:
+        """Return a value of this metric with its unit."""
+        unit = "%" if self.is_of_tasks else "ms" if self is Metric.LATENCY else ""
+        return f"{value:.0f}{unit}" if value >= 100 else f"{value:.3g}{unit}"
+
+
+@frozen(kw_only=True)
+class Target:
+    """The load that one replica should have."""
+
+    metric: Metric
+    value: float = field(validator=and_(ge(1e-6), le(1e15)))
+    """Percent for cpu and memory, milliseconds for latency, else the amount for each replica."""
+    command: tuple[str, ...] = ()
+    """For `COMMAND`: the program that prints the amount, with its arguments."""
+    url: str = ""
+    """For `PROMETHEUS`: the server, which answers `query` with the amount."""
+    query: str = ""
+
+
+@frozen(kw_only=True)
+class Period:
+    """A recurring time with another minimum or maximum."""
+
+    cron: str
+    """When the period begins."""
+    timezone: str = "UTC"
+    duration_s: float = field(validator=_TIME)
+    min: int | None = field(default=None, validator=optional(_COUNT))
+    max: int | None = field(default=None, validator=optional(_COUNT))
+
+
+@frozen(kw_only=True)
+class Autoscale:
+    """How the replicas of a service follow its load. A change of it replaces no task."""
+
+    min: int = field(default=1, validator=_COUNT)
+    max: int = field(validator=and_(ge(1), le(MAX_SCALED)))
+    targets: tuple[Target, ...] = ()
+    """At most one for each metric."""
+    schedule: tuple[Period, ...] = field(default=(), validator=max_len(MAX_PERIODS))
+    scale_down_after_s: float = field(default=300.0, validator=_TIME)
+    """The window: no step down comes within this time after a step up."""
+    idle_after_s: float = field(default=300.0, validator=_TIME)
+    """With a minimum of 0: the time without work after which the last replica stops."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.min > self.max:
+            raise ValueError(f"min ({self.min}) is greater than max ({self.max})")
+        if len({target.metric for target in self.targets}) < len(self.targets):
+            raise ValueError("a metric has two targets")
+
+    def target(self, metric: Metric) -> Target | None:
+        """Return the target for this metric."""
+        return next((target for target in self.targets if target.metric is metric), None)
+
+    def clamped(self, replicas: int) -> int:
+        """Return the nearest number of replicas that is allowed at some time of the schedule."""
+        given = [n for period in self.schedule for n in (period.min, period.max) if n is not None]
+        return min(max(replicas, min([self.min, *given])), max([self.max, *given]))
+
+
+@frozen(kw_only=True)
+class Reading:
+    """One metric of one service, as measured. It never enters the log."""
+
+    value: float | None = None
+    """For cpu and memory, the mean percentage of `tasks` tasks. For latency, milliseconds. Else the
+    amount of the whole service. None if the measure is missing."""
+    tasks: int = 0
+    """For cpu and memory: how many tasks were measured. Only healthy tasks may be counted."""
+    missing: str = ""
+    """Why there is no value. Beside a value: why it is incomplete, which forbids a step down."""
+
+    @property
+    def number(self) -> float | None:
+        """Return the value if it is usable: finite and not negative."""
+        return self.value if self.value is not None and 0 <= self.value < math.inf else None
+
+
+@frozen(kw_only=True)
+class Measures:
+    """What is known about the load of one service."""
+
+    readings: Mapping[Metric, Reading] = Factory(dict)
+    waiting: int = 0
+    """How many requests wait for a first replica."""
+    idle_ms: int | None = None
+    """How long the service has had no request. 0 if that is unknown at present; None for a service
+    whose requests nobody counts."""
+
+    def __or__(self, other: "Measures") -> "Measures":
+        idle = [one.idle_ms for one in (self, other) if one.idle_ms is not None]
+        return Measures(
+            readings={**self.readings, **other.readings},
+            waiting=self.waiting + other.waiting,
+            idle_ms=min(idle, default=None),
+        )
+
+
+class StepReason(Enum):
+    """Why the number of replicas changed, for programs; `Step.message` is for people."""
+
+    LOAD = "load"
+    LIMIT = "limit"
+    """The number was outside the minimum and maximum, which the schedule may have changed."""
+    IDLE = "idle"
+    WOKEN = "woken"
+    BY_HAND = "by_hand"
+
+
+@frozen(kw_only=True)
+class Step:
+    """One change of the number of replicas, with the numbers that led to it."""
+
+    number: int
+    """1 for the first step of the service."""
+    at_ms: int
+    before: int = field(validator=_COUNT)
+    after: int = field(validator=_COUNT)
+    reason: StepReason
+    message: str = field(default="", validator=max_len(1_000))
+    metric: Metric | None = None
+    """The metric that needed the most replicas."""
+    measured: float | None = None
+    """Its value for one replica."""
+    target: float | None = None
+
+
+@frozen(kw_only=True)
+class Scaling:
+    """The steps of an autoscaled service, and the times at which its windows began."""
+
+    service_id: ServiceId
+    steps: tuple[Step, ...] = ()
+    """The latest steps, the oldest first."""
+    raised_at_ms: int = 0
+    """The last step up, or the last change by a user. The window counts from here."""
+    reversed_at_ms: int = 0
+    """The last step up that undid a recent step down. Steps down are more careful after it."""
+    version: Version = Version(0)
+
+    @property
+    def next_number(self) -> int:
+        """Return the number of the next step."""
+        return self.steps[-1].number + 1 if self.steps else 1
+
+    def with_step(self, step: Step, setting: Autoscale) -> "Scaling":
+        """Return the row after this step."""
+        last, is_up = self.steps[-1] if self.steps else None, step.after > step.before
+        reverses = (
+            is_up
+            and last is not None
+            and last.after < last.before
+            and last.reason is step.reason is StepReason.LOAD
+            and step.at_ms - last.at_ms < 1_000 * setting.scale_down_after_s
+        )
+        holds = is_up or step.reason is StepReason.BY_HAND
+        return Scaling(
+            service_id=self.service_id,
+            steps=(*self.steps, step)[-KEPT_STEPS:],
+            raised_at_ms=step.at_ms if holds else self.raised_at_ms,
+            reversed_at_ms=step.at_ms if reverses else self.reversed_at_ms,
+            version=self.version,
+        )
