@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import typer
 from attrs import evolve
 
+from meshswarm.cli.autoscale.status import after_scaling
 from meshswarm.cli.connection import ask
 from meshswarm.cli.messages import now_ms, say
 from meshswarm.cli.network_warnings import (
@@ -88,6 +89,10 @@ async def _carry_out(
     done = [effect for command in wanted for effect in (await client.propose(command)).effects]
     show(options, effects(done))
     warn_of_volumes(view, _services(view, wanted))
+    for spec in _services(view, wanted):
+        known = view.service_named(spec.name)
+        if spec.autoscale and known and known.spec.replicas != spec.replicas:
+            say(after_scaling(spec, now_ms()))
     present = [service.spec for service in view.services.values()]
     of_ports = warn_of_ports(view, _services(view, wanted), present)
     if detach:

@@ -168,6 +168,7 @@ def _tables() -> "tuple[Table, ...]":
         Table.REVISIONS,
         Table.ROLLOUTS,
         Table.RUNS,
+        Table.SCALINGS,
         Table.STACKS,
         Table.TASKS,
         Table.VOLUME_TRANSFERS,

@@ -6,6 +6,7 @@ import typer
 
 from meshswarm.cli import events
 from meshswarm.cli.arguments import Service, Services
+from meshswarm.cli.autoscale.command import autoscale
 from meshswarm.cli.complete import complete_service, complete_task
 from meshswarm.cli.listing import Filters, Watch, show_list
 from meshswarm.cli.log_options import (
@@ -164,6 +165,7 @@ def _scale(name: str, replicas: int) -> "Callable[[View], Command]":
 
 
 for command in (
+    autoscale,
     update_command.update,
     update_command.rollback,
     update_command.pause,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from meshswarm.control.liveness import LivenessPolicy
     from meshswarm.sim.forecast import Managers, Question
     from meshswarm.sim.imported_cluster import Assumptions
+    from meshswarm.sim.load_forecast import Load, LoadChange
     from meshswarm.store.commands import Command
     from meshswarm.store.view import View
 
@@ -82,6 +83,13 @@ def simulate(
         ),
     ] = None,
     scale: Scales = None,
+    load: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE|xN",
+            help="Let autoscaled services follow N times their present load, or the file's loads.",
+        ),
+    ] = None,
     span: Annotated[
         str, typer.Option("--for", metavar="DURATION", help="Look ahead for this time.")
     ] = "10m",
@@ -89,13 +97,14 @@ def simulate(
     healthy: HealthyTime = None,
     output: Output = None,
 ) -> None:
-    """Predict what a lost node or a changed service leads to.
+    """Predict what a lost node, a changed service or more load leads to.
 
     The command runs the managers' controllers on a copy of the cluster's state, on this host.
     Nothing in the cluster changes. All the named events happen at the same time.
 
     Example: `meshswarm simulate --kill n2 --for 10m`
     """
+    from meshswarm.cli.autoscale.load_file import load_changes
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deploy import load_stack
 
@@ -104,18 +113,48 @@ def simulate(
         raise typer.BadParameter(
             "use --kill NODE for the first node that is lost", param_hint="NODE"
         )
-    if not (kill or drain or scale or deploy):
-        what = "say what happens: --kill NODE, --drain NODE, --scale SERVICE=N or --deploy FILE"
+    if not (kill or drain or scale or deploy or load):
+        what = (
+            "say what happens: --kill NODE, --drain NODE, --scale SERVICE=N, --load FILE|xN "
+            "or --deploy FILE"
+        )
         raise typer.BadParameter(what, param_hint="simulate")
     span_ms, assumed = _ms(span, "--for", least=1), _assumed(start, healthy)
     scales = [split_count(text, "SERVICE=N", "--scale") for text in scale or ()]
     stack = load_stack(deploy, name) if deploy else None
+    changes = load_changes(load) if load else ()
     view, answers = ask(options, state_and_managers)
     killed = [*(kill or ()), *(more or ())]
     question = question_of(
         view, answers, kill=killed, drain=drain or (), stack=stack, scales=scales
     )
+    if changes:
+        question = evolve(question, load=_load(options, view, question, changes))
     _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed))
+
+
+def _load(
+    options: Options, view: "View", question: "Question", changes: "tuple[LoadChange, ...]"
+) -> "Load":
+    """Return the load with the leader's present measures, after saying what it lacks."""
+    from meshswarm.cli.autoscale.load_file import assumptions, check_services
+    from meshswarm.cli.autoscale.status import verdicts_of
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.messages import say
+    from meshswarm.sim.load_forecast import Load
+    from meshswarm.store.apply import apply_command
+
+    ids = [service.id for service in view.services.values() if service.spec.autoscale]
+    for command in question.commands:  # a deploy may add autoscaled services
+        applied = apply_command(view, command)
+        if applied.outcome.error is not None:
+            raise applied.outcome.error
+        view = applied.view
+    check_services(changes, view)
+    load = Load(changes=changes, present=ask(options, lambda client: verdicts_of(client, ids)))
+    for line in assumptions(load, view):
+        say(line)
+    return load
 
 
 def question_of(

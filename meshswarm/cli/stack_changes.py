@@ -183,6 +183,13 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
         return {path: short(part) or None}
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
+    if path == ("autoscale",) and part is not None:
+        inner = attrs.asdict(part, recurse=False).items()
+        return {k: v for name, one in inner for k, v in _values(one, (*path, name), paths).items()}
+    if path == ("autoscale", "targets"):
+        return {("autoscale", "target", one.metric.value): str(one) for one in part}
+    if path == ("autoscale", "schedule"):
+        return {(*path, str(number)): str(one) for number, one in enumerate(part, start=1)}
     return dict(_leaves(plain(part), path))
 
 

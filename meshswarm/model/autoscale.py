@@ -22,7 +22,7 @@ KEPT_STEPS = 10
 """How many steps of autoscaling the cluster keeps for each service."""
 
 _COUNT = and_(ge(0), le(MAX_SCALED))
-_TIME = and_(gt(0), le(MAX_WAIT_S))
+_TIME = and_(gt(0.0), le(float(MAX_WAIT_S)))
 
 
 class Metric(Enum):
@@ -70,6 +70,10 @@ class Target:
     """For `PROMETHEUS`: the server, which answers `query` with the amount."""
     query: str = ""
 
+    def __str__(self) -> str:
+        source = " ".join((*self.command, self.url, self.query)).strip()
+        return self.metric.shown(self.value) + (f" of `{source}`" if source else "")
+
 
 @frozen(kw_only=True)
 class Period:
@@ -81,6 +85,13 @@ class Period:
     duration_s: float = field(validator=_TIME)
     min: int | None = field(default=None, validator=optional(_COUNT))
     max: int | None = field(default=None, validator=optional(_COUNT))
+
+    def __str__(self) -> str:
+        limits = (("min", self.min), ("max", self.max))
+        given = ", ".join(f"{name} {value}" for name, value in limits if value is not None)
+        minutes = self.duration_s / 60
+        lasts = f"{minutes:g}m" if minutes % 60 else f"{minutes / 60:g}h"
+        return f"{given} from `{self.cron}` {self.timezone} for {lasts}"
 
 
 @frozen(kw_only=True)

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.lost_tasks import why_lost
 from meshswarm.control.node_events import FORGOT, LEADER
+from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
 from meshswarm.model.node import Node, NodeState
@@ -22,6 +23,7 @@ from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.transfer_events import transfer_events
 from meshswarm.reports.wording import instant, is_restarting, node_name
+from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View
 
 K = TypeVar("K")
@@ -97,7 +99,7 @@ def changes(before: View, after: View) -> list[Event]:
     for task in _gone(before.tasks, after.tasks):
         found.append(_task(before, task, "forgotten", after.clock_ms))
     for service in _differing(before.services, after.services):
-        found += _service_changes(before.services.get(service.id), service, after.clock_ms)
+        found += _service_changes(before, after, service)
     for service in _gone(before.services, after.services):
         found.append(_service(service, "removed", after.clock_ms))
     for rollout in _differing(before.rollouts, after.rollouts):
@@ -262,16 +264,29 @@ def service_past(view: View, service: Service) -> Iterator[Event]:
     for number, revision in view.revisions.get(service.id, {}).items():
         if number > 1:
             yield _service(service, "changed", revision.created_at_ms, f"revision {number}")
+    yield from _steps(view, service, 0)
     rollout = view.rollouts.get(service.id)
     if rollout is not None:
         yield _rollout(view, rollout)
 
 
-def _service_changes(known: Service | None, service: Service, now_ms: int) -> Iterator[Event]:
+def _steps(view: View, service: Service, first: int) -> Iterator[Event]:
+    """Yield the kept steps of autoscaling, from the one with this number on."""
+    for step in scaling_of(view, service).steps:
+        if step.number >= first:
+            word = "scaled" if step.reason is StepReason.BY_HAND else "autoscaled"
+            words = f"from {step.before} to {step.after}: {step.message}"
+            yield evolve(_service(service, word, step.at_ms, words), reason=step.reason.value)
+
+
+def _service_changes(before: View, after: View, service: Service) -> Iterator[Event]:
+    known, now_ms = before.services.get(service.id), after.clock_ms
     if known is None:
         yield _service(service, "created", now_ms)
         return
-    if known.spec.replicas != service.spec.replicas:
+    steps = list(_steps(after, service, scaling_of(before, known).next_number))
+    yield from steps
+    if known.spec.replicas != service.spec.replicas and not steps:
         words = f"from {known.spec.replicas} to {service.spec.replicas}"
         yield _service(service, "scaled", now_ms, words)
     if known.revision != service.revision:

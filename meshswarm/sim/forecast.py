@@ -25,6 +25,7 @@ from meshswarm.sim.hosts import Host
 from meshswarm.sim.ideal import CommitTiming, IdealManagers
 from meshswarm.sim.ideal_agent import DirectAgent
 from meshswarm.sim.imported_cluster import Assumptions, Programs, imported_host
+from meshswarm.sim.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.sim.outage_log import Meter, OutageLog, ServingChange, TimelineEvent
 from meshswarm.sim.trace import Trace, unlogged
 from meshswarm.store.commands import Command
@@ -58,6 +59,8 @@ class Question:
     managers: Managers = Managers()
     policy: LivenessPolicy = LivenessPolicy()
     assumed: Assumptions = Assumptions()
+    load: Load | None = None
+    """What autoscaled services follow; None: they keep their replicas."""
 
 
 @frozen(kw_only=True)
@@ -193,6 +196,8 @@ class _Model:
         self.settle()
         before = self._services_now()
         self.ask()
+        if (load := self._question.load) is not None:
+            SimulatedAutoscaler(load, self.ideal, self.clock, self.outages).look()
         span_ms = self._question.span_ms
         self.clock.run_until(self.clock.now_ms + span_ms)
         self.outages.close()

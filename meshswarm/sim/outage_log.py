@@ -41,8 +41,8 @@ class TimelineEvent:
     at_ms: int
     """The time since the change that the forecast is about."""
     kind: str
-    """`node`, `managers`, `rollout` or `service`. For tasks: `placed`, `running`, `healthy`,
-    `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the task's final state."""
+    """`node`, `managers`, `rollout`, `autoscale` or `service`. For tasks: `placed`, `running`,
+    `healthy`, `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the final state."""
     service: str | None = None
     slot: str | None = None
     """`SERVICE.SLOT`, or `SERVICE.NODE` for a global service."""
@@ -145,9 +145,14 @@ class OutageLog:
         for service_id in self._view.services:
             self._measure(service_id)
 
-    def add(self, kind: str, message: str, *, node: str | None = None) -> None:
+    def add(
+        self, kind: str, message: str, *, node: str | None = None, service: str | None = None
+    ) -> None:
         """Add an event that is not visible in the cluster's state."""
-        self._add(TimelineEvent(at_ms=self.now_ms(), kind=kind, node=node, message=message))
+        at_ms = self.now_ms()
+        self._add(
+            TimelineEvent(at_ms=at_ms, kind=kind, service=service, node=node, message=message)
+        )
 
     def _add(self, event: TimelineEvent) -> None:
         if self._began_ms is None:

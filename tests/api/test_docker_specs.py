@@ -14,6 +14,7 @@ from meshswarm.api.docker.specs.shape import SECOND, SERVICE, with_defaults
 from meshswarm.api.docker.swarm_networks import declaration
 from meshswarm.api.exchange import Unsupported
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.network import NetworkMode, NetworkUse, Port
 from meshswarm.model.placement import Placement, Strategy
@@ -323,3 +324,12 @@ def test_a_plain_process_gets_no_image():
     view = then(VIEW, PutService(spec=service("shop_web", 1)))
     with pytest.raises(Invalid, match="plain processes, which have no image"):
         updated(view, plain("shop_web"))
+
+
+def test_updates_keep_autoscaling_and_may_set_the_replicas():
+    setting = Autoscale(max=9)
+    view = created(plain())
+    view = then(view, PutService(spec=evolve(only(view).spec, autoscale=setting)))
+    posted = shown(view) | {"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 5}}}
+    spec = only(updated(view, posted)).spec
+    assert (spec.autoscale, spec.replicas, spec.labels) == (setting, 5, {"a": "b"})

@@ -146,7 +146,7 @@ def test_a_step_down_needs_a_quiet_time_that_was_seen_without_a_gap():
     web.watch(measured(connections=5), 50)
     web.watch(Measures(), 20)
     verdict = web.watch(measured(connections=5), 50)
-    assert (web.steps, verdict.waits) == ([], "the load must stay low for another 12 s")
+    assert (web.steps, verdict.waits) == ([], "the load must stay low for another 42 s")
 
 
 def test_after_a_step_down_was_undone_the_load_must_be_low_for_a_whole_window():

@@ -13,12 +13,16 @@ from typing import Any, cast
 
 from attrs import evolve
 
+from meshswarm import codec
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, ManagerStatus, NodeStats, TaskLines
 from meshswarm.client import Client
+from meshswarm.control.autoscale.status import STATUS, Status
 from meshswarm.control.decide import decide
 from meshswarm.control.liveness import Liveness, LivenessPolicy
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term
+from meshswarm.mesh.peers import Lane
+from meshswarm.mesh.requests import Reply
 from meshswarm.model.file import FileKind
 from meshswarm.model.node import NodeDescription, NodeRole, NodeState
 from meshswarm.model.roster import KnownManager
@@ -62,6 +66,7 @@ class FakeClient:
         self.on_change: Callable[[View], View] | None = None
         self.contexts: list[Path | None] = []
         self.known: tuple[KnownManager, ...] = ()
+        self.autoscaled: list[Status] = []
 
     @asynccontextmanager
     async def connect(self, context: Path | None) -> AsyncIterator[Client]:
@@ -77,6 +82,10 @@ class FakeClient:
         if applied.outcome.error is not None:
             raise applied.outcome.error
         return applied.outcome
+
+    async def call(self, lane: Lane, method: str, body: object, *, repeatable: bool) -> Reply:
+        assert method == STATUS, f"the fake does not answer {method}"
+        return Reply(None, (codec.encode(self.autoscaled),))
 
     async def managers(self) -> tuple[KnownManager, ...]:
         return self.known

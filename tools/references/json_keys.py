@@ -43,6 +43,7 @@ from meshswarm.sim.outage_log import TimelineEvent
 from tools.references import (
     access_keys,
     alert_keys,
+    autoscale_keys,
     disk_keys,
     entry_keys,
     image_keys,
@@ -321,6 +322,7 @@ SECTIONS = (
             "kept": "Older contents that are kept for earlier revisions",
         },
     ),
+    *(Section(*one) for one in autoscale_keys.SECTIONS),
     *(Section(*one) for one in disk_keys.SECTIONS),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),

@@ -20,7 +20,7 @@ from meshswarm.compose import assembly, convert, dependencies, ports, project_fi
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
-from meshswarm.model import addresses, alert, node, registry
+from meshswarm.model import addresses, alert, autoscale, node, registry
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
@@ -81,6 +81,8 @@ LIMITS = {
         Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),
         Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),
         Limit("Replicas of a service", _number(users.MAX_REPLICAS), REFUSED),
+        Limit("Periods in a schedule of autoscaling", _number(autoscale.MAX_PERIODS), FAULT),
+        Limit("Kept steps of autoscaling", _number(autoscale.KEPT_STEPS), "The oldest is dropped"),
         Limit(
             "Tasks, ended ones included",
             _number(placements.MAX_TASKS),

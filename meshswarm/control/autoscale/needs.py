@@ -80,8 +80,6 @@ class History:
     """Pairs of an instant and a need that no later one has reached, the oldest first."""
     seen_ms: int | None = None
     """The last look with complete measures."""
-    high_since_ms: int | None = None
-    """Since when each look has asked for more replicas."""
     busy_ms: int | None = None
     """The last look at which a command or query reported work, or nothing."""
 

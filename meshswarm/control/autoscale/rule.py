@@ -19,19 +19,13 @@ TOLERANCE = 0.1
 STEP_FACTOR, STEP_REPLICAS = 4, 4
 """A step up ends at this many times the serving replicas, or at this many more if that is more."""
 
-CLEAR_RATIO = 1.3
-"""A need of this many times the replicas is no noise, and is met at the first look."""
-
-CONFIRM_MS = 4_000
-"""How long a smaller excess must last before a step up."""
-
 SETTLE_MS = 15_000
 """How long latency has to respond to a step up before it causes another one."""
 
-QUIET_SHARE = 0.2
+QUIET_SHARE = 0.3
 """The share of the window for which the load must have been low before a step down."""
 
-CAREFUL_WINDOWS = 6
+CAREFUL_WINDOWS = 12
 """After a step down had to be undone, the load must be low for a whole window. This lasts for this
 many windows."""
 
@@ -97,13 +91,11 @@ class _Look:
         now_ms, is_complete = self._now_ms, self._lacking is None
         external = (need for need in self._needs if need.metric.is_external)
         is_busy = history.busy_ms is None or any(n.replicas or n.missing for n in external)
-        high_since_ms = now_ms if history.high_since_ms is None else history.high_since_ms
         return History(
             peaks=history.peaks_with(whole(self._need), now_ms, self._window_ms)
             if is_complete
             else history.peaks,
             seen_ms=now_ms if is_complete else history.seen_ms,
-            high_since_ms=high_since_ms if self._is_high else None,
             busy_ms=now_ms if is_busy else history.busy_ms,
         )
 
@@ -143,7 +135,6 @@ class _Look:
         """Return why the measure is no reason for a step up yet; empty if it is."""
         need, supply = self._largest, self._supply
         assert need is not None, "only a measure asks for more"
-        assert self.history.high_since_ms is not None, "this look asks for more"
         since_ms = self._now_ms - self._row.raised_at_ms
         if need.metric is Metric.LATENCY and supply.serving < supply.replicas:
             return self._not_serving()
@@ -154,9 +145,6 @@ class _Look:
                 f"{need.metric.value} has not changed at all since the last step, so it may be "
                 f"stuck; the next step comes in {span(self._window_ms - since_ms)}"
             )
-        is_new = self._now_ms - self.history.high_since_ms < CONFIRM_MS
-        if is_new and self._need < CLEAR_RATIO * supply.replicas:
-            return f"a small excess must last for {span(CONFIRM_MS)}"
         return ""
 
     def _is_stuck(self, need: Need) -> bool:
@@ -245,5 +233,4 @@ class _Look:
             measured=cause.measured if cause else None,
             target=cause.target if cause else None,
         )
-        self.history = evolve(self.history, high_since_ms=None)
         return evolve(self._stay(wanted), step=step)

@@ -1,0 +1,1 @@
+"""`meshswarm service autoscale`, and what other commands say about autoscaled services."""

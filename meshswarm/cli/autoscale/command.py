@@ -1,0 +1,180 @@
+"""`meshswarm service autoscale`: show or change how a service follows its load."""
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshswarm.cli.arguments import Service
+from meshswarm.cli.options import Format, Options, Output, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+    from meshswarm.model.autoscale import Autoscale
+
+NONE = "none"
+"""The value that removes a target."""
+
+
+def _option(metavar: str, text: str, *names: str) -> Any:
+    return typer.Option(*names, metavar=metavar, help=text)
+
+
+def autoscale(
+    ctx: typer.Context,
+    service: Service,
+    low: Annotated[int | None, _option("N", "Keep at least N replicas.", "--min")] = None,
+    high: Annotated[int | None, _option("N", "Run at most N replicas.", "--max")] = None,
+    cpu: Annotated[str | None, _option("PERCENT", "Aim at this use of processors.")] = None,
+    memory: Annotated[str | None, _option("PERCENT", "Aim at this use of memory.")] = None,
+    requests_per_s: Annotated[
+        str | None, _option("N", "Aim at N requests a second for each replica.")
+    ] = None,
+    connections: Annotated[
+        str | None, _option("N", "Aim at N open connections for each replica.")
+    ] = None,
+    latency_p95: Annotated[
+        str | None, _option("DURATION", "Aim to answer 95% of the requests within this time.")
+    ] = None,
+    scale_down_after: Annotated[
+        str | None, _option("DURATION", "Take no step down within this time after a step up.")
+    ] = None,
+    idle_after: Annotated[
+        str | None, _option("DURATION", "With `--min 0`, stop the service after this idle time.")
+    ] = None,
+    off: Annotated[
+        bool, typer.Option("--off", help="End autoscaling, and keep the present replicas.")
+    ] = False,
+    output: Output = None,
+) -> None:
+    """Show or change how the replicas of a service follow its load.
+
+    Without options, show what is measured, how many replicas are wanted, and why the service waits.
+    Options change only what they name; the value `none` removes a target. Schedules, and targets
+    from a command or from Prometheus, are set in the Compose file.
+
+    Example: `meshswarm service autoscale shop_web --min 2 --max 10 --cpu 70%`
+    """
+    from meshswarm.cli.connection import ask
+    from meshswarm.compose.autoscale import amount, checked_time, percent
+    from meshswarm.compose.parse_text import duration
+
+    def seconds(text: str) -> float:
+        return checked_time(duration(text))
+
+    options = options_of(ctx, output)
+    targets = {
+        **_read("cpu", cpu, percent),
+        **_read("memory", memory, percent),
+        **_read("requests_per_s", requests_per_s, amount),
+        **_read("connections", connections, amount),
+        **_read("latency_p95", latency_p95, lambda text: 1_000 * seconds(text)),
+    }
+    times = {
+        **_read("scale_down_after", scale_down_after, seconds, may_remove=False),
+        **_read("idle_after", idle_after, seconds, may_remove=False),
+    }
+    given = {"min": low, "max": high, **{f"{name}_s": value for name, value in times.items()}}
+    fields = {name: value for name, value in given.items() if value is not None}
+    if off and (targets or fields):
+        raise typer.BadParameter("does not go with options that set something", param_hint="--off")
+    if off or targets or fields:
+        ask(options, lambda client: _change(client, options, service, fields, targets))
+    else:
+        ask(options, lambda client: _show(client, options, service))
+
+
+def _read(
+    name: str, text: str | None, parse: Callable[[str], float], *, may_remove: bool = True
+) -> dict[str, float | None]:
+    from meshswarm.compose.diagnostics import Unfit
+
+    if text is None:
+        return {}
+    try:
+        return {name: None if may_remove and text == NONE else parse(text)}
+    except Unfit as error:
+        raise typer.BadParameter(str(error), param_hint=f"--{name.replace('_', '-')}") from error
+
+
+def _changed(
+    present: "Autoscale | None", fields: Mapping[str, Any], targets: Mapping[str, float | None]
+) -> "Autoscale":
+    """Return the setting with these changes, or raise `Invalid`."""
+    from attrs import evolve
+
+    from meshswarm.errors import Invalid
+    from meshswarm.model.autoscale import Autoscale, Metric, Target
+
+    if present is None and "max" not in fields:
+        raise Invalid("autoscaling needs a largest number of replicas", hint="add --max N")
+    known = {one.metric: one for one in present.targets} if present else {}
+    for name, value in targets.items():
+        known.pop(Metric(name), None)
+        if value is not None:
+            known[Metric(name)] = Target(metric=Metric(name), value=value)
+    fields = {**fields, "targets": tuple(known[metric] for metric in Metric if metric in known)}
+    try:
+        setting = evolve(present, **fields) if present else Autoscale(**fields)
+    except ValueError as error:
+        raise Invalid(str(error)) from error
+    if setting.min and not setting.targets and not setting.schedule:
+        raise Invalid("autoscaling needs a target", hint="add one such as --cpu 70%, or use --off")
+    return setting
+
+
+async def _change(
+    client: "Client",
+    options: Options,
+    name: str,
+    fields: Mapping[str, Any],
+    targets: Mapping[str, float | None],
+) -> None:
+    """Change the setting; without any change, remove it."""
+    from attrs import evolve
+
+    from meshswarm.cli.messages import say
+    from meshswarm.cli.output import show
+    from meshswarm.cli.rows import effects
+    from meshswarm.store.commands import PutService
+    from meshswarm.store.view import Table
+
+    service = (await client.read(Table.SERVICES)).find_service(name)
+    spec = evolve(service.spec, autoscale=None)
+    if fields or targets:
+        setting = _changed(service.spec.autoscale, fields, targets)
+        spec = evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
+    outcome = await client.propose(PutService(spec=spec, version=service.version))
+    show(options, effects(outcome.effects))
+    if spec.stack is not None and spec != service.spec:
+        say(f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`")
+
+
+async def _show(client: "Client", options: Options, name: str) -> None:
+    from meshswarm.cli.autoscale import status
+    from meshswarm.cli.messages import now_ms
+    from meshswarm.cli.output import show, show_document
+    from meshswarm.errors import NotFound
+    from meshswarm.store.handlers.autoscale import scaling_of
+    from meshswarm.store.view import Table
+
+    view = await client.read(Table.SERVICES, Table.SCALINGS)
+    service = view.find_service(name)
+    setting, steps = service.spec.autoscale, scaling_of(view, service).steps
+    if setting is None:
+        raise NotFound(
+            f"service {service.spec.name} is not autoscaled",
+            hint=f"meshswarm service autoscale {service.spec.name} --max 10 --cpu 70%",
+        )
+    verdict, now = (await status.verdicts_of(client, [service.id])).get(service.id), now_ms()
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, status.document(service, setting, verdict, steps, now))
+    elif options.format is Format.NAME:
+        print(service.spec.name)
+    else:
+        print(*status.headline(service, setting, verdict, now), sep="\n")
+        if setting.targets:
+            print()
+            show(options, status.targets(setting, verdict))
+        if lines := list(status.details(setting, steps, now)):
+            print("", *lines, sep="\n")

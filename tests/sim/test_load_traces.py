@@ -1,0 +1,38 @@
+"""The rule of autoscaling on load traces."""
+
+import pytest
+
+from meshswarm.control.autoscale.supply import Supply
+from meshswarm.model.autoscale import Metric
+from meshswarm.sim.load_traces import HOUR_S, Plant, Sample, Score, traces
+from tools.bench.autoscale_rule import KubernetesRule, compared
+
+
+@pytest.mark.parametrize("metric", [Metric.CPU, Metric.REQUESTS])
+def test_the_steps_within_a_window_change_their_direction_at_most_once(metric):
+    plant = Plant(metric=metric)
+    scores = compared(traces(1, span_s=HOUR_S, day_s=2 * HOUR_S), plant)
+    ours = [pairs[0][0] for pairs in scores.values()]
+    assert all(score.steps for score in ours)
+    assert max(score.most_turns(plant.setting.scale_down_after_s) for score in ours) == 1
+
+
+def test_oscillation_is_counted():
+    score = Score(short_s=0, replica_hours=0, steps=((0, 1), (100, -1), (200, 1), (900, -1)))
+    assert [score.most_turns(window_s) for window_s in (50, 150, 300, 1_000)] == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("replicas", "mean", "ready", "after"),
+    [
+        (4, 140, 4, 8),
+        (4, 76, 4, 4),
+        (2, 700, 2, 6),
+        (10, 700, 10, 20),
+        (8, 100, 4, 8),
+        (4, 35, 4, 2),
+    ],
+)
+def test_the_baseline_follows_the_documented_rule_of_kubernetes(replicas, mean, ready, after):
+    supply, sample = Supply(replicas=replicas, serving=ready), Sample(mean=mean, tasks=ready)
+    assert KubernetesRule(Plant())(0, supply, sample) == after

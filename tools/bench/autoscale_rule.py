@@ -1,0 +1,92 @@
+"""Compare the rule of autoscaling with that of Kubernetes, on the same simulated load traces.
+
+    python3 tools/run.py bench autoscale_rule [--metric requests_per_s] [--hpa-period 2]
+
+Nothing is timed, so the figures are the same on every machine.
+"""
+
+import argparse
+import math
+from collections import defaultdict, deque
+from collections.abc import Iterable
+
+from meshswarm.control.autoscale.supply import Supply
+from meshswarm.model.autoscale import Metric
+from meshswarm.sim.load_traces import LoadTrace, Plant, ProductionRule, Sample, Score, play, traces
+
+POLICY_S = 15
+TOLERANCE = 0.1
+
+
+class KubernetesRule:
+    """The HorizontalPodAutoscaler with its defaults.
+
+    Source: "Horizontal Pod Autoscaling" in Kubernetes' documentation, the sections "Algorithm
+    details" and "Default behavior".
+    """
+
+    def __init__(self, plant: Plant, period_s: int = 15, window_s: int = 300) -> None:
+        self._plant, self._period_s = plant, period_s
+        self._advice: deque[int] = deque(maxlen=window_s // period_s)
+        self._earlier: deque[int] = deque(maxlen=POLICY_S)
+
+    def __call__(self, second: int, supply: Supply, sample: Sample) -> int:
+        """Return the number of replicas."""
+        current = supply.replicas
+        self._earlier.append(current)
+        if second % self._period_s:
+            return current
+        desired = self._desired(current, sample)
+        self._advice.append(desired)
+        if desired > current:
+            base = self._earlier[0]
+            return max(current, min(desired, max(2 * base, base + 4), self._plant.max))
+        return max(1, min(current, max(self._advice)))
+
+    def _desired(self, current: int, sample: Sample) -> int:
+        ratio, pods = sample.mean / self._plant.target, min(sample.tasks, current)
+        if ratio > 1 and pods < current:  # pods that are not ready count with 0%
+            ratio, pods = max(1.0, ratio * pods / current), current
+        return current if abs(ratio - 1) <= TOLERANCE else math.ceil(ratio * pods)
+
+
+def compared(
+    played: Iterable[LoadTrace], plant: Plant, period_s: int = 15, window_s: int = 300
+) -> dict[str, list[tuple[Score, Score]]]:
+    """Return our scores and those of Kubernetes' rule, by the name of the trace."""
+    scores: dict[str, list[tuple[Score, Score]]] = defaultdict(list)
+    for trace in played:
+        theirs = play(trace, plant, KubernetesRule(plant, period_s, window_s))
+        scores[trace.name].append((play(trace, plant, ProductionRule(plant)), theirs))
+    return scores
+
+
+def main() -> None:
+    """Print a table with the means over the seeds."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--metric", choices=("cpu", "requests_per_s"), default="cpu")
+    parser.add_argument("--seeds", type=int, default=5)
+    parser.add_argument("--first-seed", type=int, default=100)
+    parser.add_argument("--start", type=int, default=20, help="seconds until a replica serves")
+    parser.add_argument("--hpa-period", type=int, default=15, help="seconds between its looks")
+    parser.add_argument("--hpa-window", type=int, default=300, help="seconds before a step down")
+    given = parser.parse_args()
+    plant = Plant(metric=Metric(given.metric), start_s=given.start)
+    seeds = range(given.first_seed, given.first_seed + given.seeds)
+    played = (trace for seed in seeds for trace in traces(seed))
+    scores = compared(played, plant, given.hpa_period, given.hpa_window)
+    print("| Trace | Under-provisioned, min | HPA | Replica-hours | HPA | Better in | Turns |")
+    print("| --- | --- | --- | --- | --- | --- | --- |")
+    for name, pairs in scores.items():
+        sides = list(zip(*pairs, strict=True))
+        short = [sum(one.short_s for one in side) / 60 / len(side) for side in sides]
+        hours = [sum(one.replica_hours for one in side) / len(side) for side in sides]
+        wins = (short[0] < short[1], hours[0] < hours[1])
+        better = ("neither", "hours", "time", "both")[2 * wins[0] + wins[1]]
+        turns = max(one.most_turns(plant.setting.scale_down_after_s) for one in sides[0])
+        figures = " | ".join(f"{number:.1f}" for number in (*short, *hours))
+        print(f"| {name} | {figures} | {better} | {turns} |")
+
+
+if __name__ == "__main__":
+    main()
