@@ -165,7 +165,7 @@ async def _serve(
                 )
                 certificates = CertificateKeeper(manager, endpoint)
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
-            autoscaler = manager and Autoscaler(manager, endpoint, sources_of(manager, agent.reach))
+            autoscaler = manager and _autoscaler(manager, endpoint, agent)
             running = [
                 parts.create_task(part.run(), name=name)
                 for name, part in (
@@ -335,6 +335,10 @@ def _agent(
         wrapping=wrapping_key(raw(keys.secret)),
         network=network_settings_of(settings),
     )
+
+
+def _autoscaler(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> Autoscaler:
+    return Autoscaler(manager, endpoint, sources_of(manager, endpoint, agent.reach))
 
 
 def _log_to_stderr(settings: Settings) -> None:

@@ -40,10 +40,11 @@ from meshswarm.agent.volume_backups.server import BackupServer
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.transfers import Transfers
 from meshswarm.encryption.data_keys import DataKey
+from meshswarm.entry.traffic import ANSWERING
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.node_links import NodeLink
+from meshswarm.mesh.node_links import NodeLink, serve_call
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
@@ -183,6 +184,7 @@ class Agent:
         )
         if self._traffic is not None:
             self._traffic.followers.append(feed.follow)
+            serve_call(self._endpoint, ANSWERING, self._traffic.tell_answering)
         return feed
 
     def _disk_watch(

@@ -305,7 +305,9 @@ def _tell_end(view: "View", spec: "StackSpec", without_replicas: "Collection[str
     ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""
     say("\n".join(resting) or f"stack {spec.name} runs as the file says{ended}")
     for service in spec.services:
-        if service.replicas == 0 and service.name in without_replicas:
+        if service.replicas == 0 and service.autoscale is not None:
+            say(f"{service.name} is idle at 0 replicas; autoscaling starts it when it is needed")
+        elif service.replicas == 0 and service.name in without_replicas:
             say(f"{service.name} keeps 0 replicas, as `service scale` has set them")
 
 

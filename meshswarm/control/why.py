@@ -28,6 +28,7 @@ from meshswarm.control.slots import Slot
 from meshswarm.control.transfer_locks import tell_transfers
 from meshswarm.control.volume_homes import home_of, opened, waits_there
 from meshswarm.control.warnings import warnings_of
+from meshswarm.entry.services import goes_to_zero, is_routed
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
@@ -177,6 +178,9 @@ def summary_of(
 def _none_wanted(service: Service) -> str:
     if service.spec.mode.is_global:
         return "it is global, and each node is drained or does not meet its constraints"
+    if goes_to_zero(service.spec):
+        work = "request" if is_routed(service.spec) else "work"
+        return f"it is idle, and autoscaling starts it for the next {work}"
     return "it is scaled to 0"
 
 

@@ -43,6 +43,17 @@ def served_labels(spec: ServiceSpec) -> Labelled | None:
     return None if lacks_network(spec) else labels_of(spec)
 
 
+def is_routed(spec: ServiceSpec) -> bool:
+    """Return whether the service's labels let the entry send requests to its tasks."""
+    labelled = served_labels(spec)
+    return labelled is not None and any(not one.url for one in site_of(labelled).balancers.values())
+
+
+def goes_to_zero(spec: ServiceSpec) -> bool:
+    """Return whether autoscaling may leave the service without replicas."""
+    return spec.autoscale is not None and spec.autoscale.clamped(0) == 0
+
+
 def lacks_network(spec: ServiceSpec) -> bool:
     """Return whether the service has networks, and the entry's is not among them."""
     return bool(spec.task.networks) and all(use.name != ENTRY for use in spec.task.networks)

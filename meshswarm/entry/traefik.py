@@ -1,6 +1,7 @@
 """Describe Traefik as a service: its arguments, its ports, and the file with which it starts."""
 
 import json
+import re
 import shlex
 from collections.abc import Iterator
 
@@ -18,6 +19,12 @@ from meshswarm.model.service import Mode, RuntimeKind, ServiceSpec, TaskSpec
 PORTS = {"http": 8080, "https": 8443}
 """Traefik's own ports. They need no privileges."""
 
+HELD, HELD_PORT = "held", 8079
+"""The entry point on loopback through which requests pass again after they have waited."""
+
+BUCKETS_MS = (5, 10, 20, 35, 50, 75, 100, 150, 200, 300, 500, 750, 1000, 2000, 5000, 10000, 30000)
+"""The bounds of the histogram of durations."""
+
 PING = "/.well-known/meshswarm/ping"
 """The path at which an entry answers 200 once it has its routes."""
 
@@ -30,6 +37,9 @@ STARTED = 418
 START_FILE = "start.yml"
 _FOLDER = "/etc/meshswarm-entry"
 _GRACE_S = 30
+
+_SAME_CLIENT = f"--entrypoints.{HELD}.forwardedheaders.notappendxforwardedfor"
+"""Keeps 127.0.0.1 out of `X-Forwarded-For`. Traefik before 3.7 does not start with this option."""
 
 
 def file_text(document: Tree) -> bytes:
@@ -77,7 +87,11 @@ def service_of(settings: EntrySettings) -> ServiceSpec:
 
 
 def _as_container(task: TaskSpec, settings: EntrySettings) -> TaskSpec:
-    addresses = (f"--entrypoints.{name}.address=:{port}" for name, port in PORTS.items())
+    addresses = [f"--entrypoints.{name}.address=:{port}" for name, port in PORTS.items()]
+    addresses.append(f"--entrypoints.{HELD}.address=127.0.0.1:{HELD_PORT}")
+    tag = re.search(r":v?([0-9]+)\.([0-9]+)[^/]*$", settings.image.partition("@")[0])
+    if tag and (int(tag[1]), int(tag[2])) >= (3, 7):
+        addresses.append(_SAME_CLIENT)
     others = (NetworkUse(name=name) for name in (f"{ENTRY}-public", *settings.networks))
     return evolve(
         task,
@@ -93,15 +107,18 @@ def _as_container(task: TaskSpec, settings: EntrySettings) -> TaskSpec:
 
 def _as_process(task: TaskSpec, settings: EntrySettings) -> TaskSpec:
     addresses = " ".join(f"--entrypoints.{name}.address=:${name.upper()}_PORT" for name in PORTS)
+    program, ports = shlex.quote(settings.program), PORTS | {HELD: HELD_PORT}
+    offered = f"{program} --help | grep -qi notappendxforwardedfor"
     line = (
-        f"exec {shlex.quote(settings.program)} {addresses} "
+        f"exec {program} {addresses} --entrypoints.{HELD}.address=127.0.0.1:$HELD_PORT "
+        f"$({offered} && echo {_SAME_CLIENT}) "
         '--providers.file.directory="$MESHSWARM_CONFIGS_DIR" "$@"'
     )
     return evolve(
         task,
         runtime=RuntimeKind.PROCESS,
         command=("sh", "-c", line, "sh", *_arguments(settings)),
-        port_variables={f"{name.upper()}_PORT": port for name, port in PORTS.items()},
+        port_variables={f"{name.upper()}_PORT": port for name, port in ports.items()},
         files=(FileUse(kind=FileKind.CONFIG, source=ENTRY, target=START_FILE),),
     )
 
@@ -118,11 +135,16 @@ def _arguments(settings: EntrySettings) -> Iterator[str]:
         # A request for a task on a lost host goes to another task after this time.
         "--serverstransport.forwardingtimeouts.dialtimeout=3s",
     )
-    for name in PORTS:
+    if not any(one.lower().startswith("--metrics.prometheus") for one in settings.arguments):
+        yield "--metrics.prometheus.manualrouting=true"  # only the agent has a route to them
+        yield "--metrics.prometheus.addentrypointslabels=false"
+        yield f"--metrics.prometheus.buckets={','.join(f'{ms / 1_000:g}' for ms in BUCKETS_MS)}"
+    yield f"--entrypoints.{HELD}.forwardedheaders.insecure=true"  # the first pass has checked them
+    for name in (*PORTS, HELD):
         point = f"--entrypoints.{name}"
         yield f"{point}.transport.respondingtimeouts.readtimeout=1h"  # 60 s would cut uploads
         yield f"{point}.transport.lifecycle.gracetimeout={_GRACE_S}s"
-        if trusted := ",".join(settings.trusted_proxies):
+        if name != HELD and (trusted := ",".join(settings.trusted_proxies)):
             yield f"{point}.proxyprotocol.trustedips={trusted}"
             yield f"{point}.forwardedheaders.trustedips={trusted}"
     yield from settings.arguments

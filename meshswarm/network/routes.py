@@ -12,7 +12,7 @@ from immutables import Map
 
 from meshswarm import codec
 from meshswarm.entry.labels import Labelled
-from meshswarm.entry.services import served_labels
+from meshswarm.entry.services import goes_to_zero, served_labels
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Node, NodeState
@@ -58,6 +58,8 @@ class ServiceRoute:
     created_at_ms: int = 0
     http: Labelled | None = None
     """The labels that the HTTP entry serves."""
+    goes_to_zero: bool = False
+    """Whether the entry holds requests while the service has no ready task."""
 
     @property
     def short_name(self) -> str:
@@ -170,6 +172,7 @@ def _service_route(service: Service) -> ServiceRoute | None:
         is_single=spec.replicas == 1 and not spec.mode.is_global,
         created_at_ms=service.created_at_ms,
         http=http,
+        goes_to_zero=http is not None and goes_to_zero(spec),
     )
 
 

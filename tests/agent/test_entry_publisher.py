@@ -1,12 +1,16 @@
 """Labels become a document that a real Traefik serves, and a bad one harms nobody else."""
 
+import asyncio
 import base64
 import hashlib
+import json
 import os
 import signal
 import subprocess
 import threading
 from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -15,18 +19,31 @@ import pytest
 from attrs import evolve
 from immutables import Map
 
+from meshswarm.agent.entry import holds
+from meshswarm.agent.entry.challenges import Challenges
+from meshswarm.agent.entry.counters import counts_in, started_at
 from meshswarm.agent.entry.document import certificates_file, file_name
+from meshswarm.agent.entry.holds import Holds
 from meshswarm.agent.entry.publisher import Publisher
 from meshswarm.agent.entry.traefik_task import TraefikTask
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.entry.routing import Source
-from meshswarm.entry.traefik import AGENT_HOST, PING, START_FILE, STARTED, service_of, start_file
+from meshswarm.entry.traefik import (
+    AGENT_HOST,
+    HELD_PORT,
+    PING,
+    START_FILE,
+    STARTED,
+    service_of,
+    start_file,
+)
 from meshswarm.model.entry import EntrySettings
 from meshswarm.model.network import Wire
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from tests.support.dev import eventually
-from tests.support.http_entry import Answer, free_ports, get
+from tests.support.http_entry import Answer, connected, free_ports, get
+from tests.support.patience import PATIENCE_S
 from tests.support.routed import host, source
 from tools.with_engine import traefik
 
@@ -43,22 +60,32 @@ class Echo(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(self.path.encode().ljust(2_000))
 
+    def do_POST(self) -> None:
+        size = len(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps({"path": self.path, "size": size, **self.headers}).encode())
+
 
 class Proxy:
     """A Traefik with the entry's arguments, and the two calls of a runtime that it needs."""
 
     def __init__(self, folder: Path, backend: int) -> None:
-        http, https = free_ports(2)
+        http, https, held = free_ports(3)
+        self.entry = evolve(TASK, host_ports={f"{HELD_PORT}/tcp": held})
         self.folder, self.backend, self.address = folder, backend, (HERE, http)
         (folder / START_FILE).write_bytes(start_file())
         own = {"HTTP_PORT": str(http), "HTTPS_PORT": str(https), "MESHSWARM_CONFIGS_DIR": folder}
+        own["HELD_PORT"] = str(held)
         command = service_of(EntrySettings(program=str(traefik()))).task.command
         with (folder / "log").open("wb") as log:
             self.process = subprocess.Popen(command, env=os.environ | own, stdout=log, stderr=log)
         self.restart_agent()
 
     def restart_agent(self) -> None:
-        self.publisher = Publisher(TraefikTask("t", self, self.folder, self.address))
+        self.holds = Holds()
+        task = TraefikTask("t", self, self.folder, self.address)
+        self.publisher = Publisher(task, partial(self.holds.put, "t"))
 
     async def signal(self, task_id: str, name: str) -> None:
         self.process.send_signal(signal.Signals[name])
@@ -67,8 +94,9 @@ class Proxy:
         lines = (self.folder / "log").read_text().splitlines()
         yield [LogLine(stream="stdout", text=line[:1_000], at_ms=None) for line in lines]
 
-    async def publish(self, *sources: Source, **task: Any) -> dict[str, str]:
-        """Give each service one task, and return the problems by the name of the service."""
+    async def publish(self, *sources: Source, holds_url: str = "", **task: Any) -> dict[str, str]:
+        """Give each service one task, and return the problems by the name of the service. With
+        `holds_url`, the services go to zero."""
         like = evolve(TASK, **{"host_ports": {"80/tcp": self.backend}, **task})
         routes = Routes(
             nodes=Map(n=NodeRoute(id="n", name="n", wire=Wire(address=HERE))),
@@ -78,7 +106,9 @@ class Proxy:
             ),
             tasks=Map((s.id, evolve(like, task_id=s.id, service_id=s.id)) for s in sources),
         )
-        await self.publisher.publish(routes, TASK, certificates_file(()), "")
+        services = {k: evolve(s, goes_to_zero=bool(holds_url)) for k, s in routes.services.items()}
+        routes = evolve(routes, services=Map(services))
+        await self.publisher.publish(routes, self.entry, certificates_file(()), "", holds_url)
         status = self.publisher.status
         assert "" == status.obstacle
         return {
@@ -190,3 +220,85 @@ async def test_a_router_for_everything_hides_neither_ping_nor_the_version(proxy:
     assert {} == await proxy.publish(source("a", *lines))
     assert "OK" == proxy.get("any", PING).body
     assert STARTED == proxy.get(AGENT_HOST, "/api/rawdata").status, "the API needs the token"
+
+
+@asynccontextmanager
+async def listening(proxy: Proxy) -> AsyncIterator[str]:
+    """Yield the URL at which a new agent holds requests."""
+    proxy.restart_agent()
+    listener = Challenges(proxy.holds)
+    try:
+        yield await listener.url_at(HERE)
+    finally:
+        listener.keep(())
+
+
+async def until_waiting(proxy: Proxy, count: int) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while proxy.holds.waiting.total() != count:  # noqa: ASYNC110 -- nothing announces it
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("standing", [Standing.WAITING, Standing.STARTING, Standing.LEAVING])
+async def test_a_held_request_reaches_the_next_task_as_any_other_does(
+    proxy: Proxy, standing: Standing
+) -> None:
+    async with listening(proxy) as holds_url:
+
+        def post() -> Any:
+            with closing(connected(proxy.address, "z", None)) as connection:
+                connection.request(
+                    "POST", "/a/a/b?c", bytes(3_000_000), {"X-Forwarded-For": "forged"}
+                )
+                return json.load(connection.getresponse())
+
+        strip = ("routers.r.middlewares=m", "middlewares.m.stripprefix.prefixes=/a")
+        web = source("z", host("z"), *strip)
+        assert {} == await proxy.publish(web, holds_url=holds_url, standing=standing)
+        async with asyncio.TaskGroup() as group:
+            held = group.create_task(asyncio.to_thread(post))
+            await until_waiting(proxy, 1)
+            assert {} == await proxy.publish(web, holds_url=holds_url)
+        seen = held.result()
+        assert ("/a/b?c", 3_000_000, HERE) == (seen["path"], seen["size"], seen["X-Forwarded-For"])
+        assert await asyncio.to_thread(post) == seen
+
+
+async def test_requests_beyond_the_limits_get_503_with_the_reason(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with listening(proxy) as holds_url:
+        await proxy.publish(source("z", host("z")), holds_url=holds_url, standing=Standing.WAITING)
+        monkeypatch.setattr(holds, "MAX_HELD", 1)
+        with closing(connected(proxy.address, "z", None)) as first:
+            first.request("GET", "/")
+            await until_waiting(proxy, 1)
+            full = await asyncio.to_thread(proxy.get, "z")
+        assert (503, "5") == (full.status, full.headers["Retry-After"])
+        assert "The service is starting, and too many requests wait for it." == full.body
+        await until_waiting(proxy, 0)  # the client that left has freed its place
+        monkeypatch.setattr(holds, "ROUND_S", 0.01)
+        late = await asyncio.to_thread(proxy.get, "z")
+        assert (503, "The service has not started within 120 s.") == (late.status, late.body)
+
+
+async def test_only_the_agent_reads_the_counters_and_a_held_request_counts_once(
+    proxy: Proxy,
+) -> None:
+    async with listening(proxy) as holds_url:
+        web, other = source("counted", host("counted")), source("other", host("other"))
+        await proxy.publish(web, other, holds_url=holds_url, standing=Standing.WAITING)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.to_thread(proxy.get, "counted"))
+            await until_waiting(proxy, 1)
+            await proxy.publish(web, other, holds_url=holds_url)
+        assert [200, 200] == proxy.statuses("counted", "counted")
+        await proxy.publish(web, other)
+        page = await proxy.publisher.traefik.metrics()
+        counts = counts_in(page, [web.id, other.id])
+        assert (3, 0) == (counts[web.id].requests, counts[other.id].requests)
+        assert (30.0, 3) == counts[web.id].buckets[-1]
+        assert started_at(page)
+        assert [404, STARTED] == [
+            proxy.get(name, "/metrics").status for name in ("any", AGENT_HOST)
+        ]

@@ -3,6 +3,8 @@
 from attrs import frozen
 
 from meshswarm.agent import pipe_server
+from meshswarm.agent.entry import holds
+from meshswarm.agent.entry.second_pass import HOLD_S
 from meshswarm.agent.images.transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
 from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
@@ -148,6 +150,9 @@ LIMITS = {
         Limit("Traefik labels of a service", _number(MAX_LABELS), "The labels are refused"),
         Limit("Characters of such a label", _number(MAX_LABEL), "The labels are refused"),
         Limit("Characters of a rule", _number(MAX_RULE), "The labels are refused"),
+        Limit("Requests that wait on a node for one service", _number(holds.MAX_HELD), "503"),
+        Limit("Requests that wait on a node in all", _number(holds.MAX_HELD_IN_ALL), "503"),
+        Limit("Seconds that a request waits for a replica", _number(round(HOLD_S)), "503"),
     ),
     "What the cluster remembers": (
         Limit(

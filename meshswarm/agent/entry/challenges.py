@@ -1,7 +1,7 @@
 """Answer the HTTP-01 challenges that Traefik passes on (RFC 8555, section 8.3).
 
 The answer is the token with the account's thumbprint. So every node can answer for any order, and
-no token has to travel.
+no token has to travel. The same port takes Traefik's questions about waiting requests (`holds`).
 """
 
 import asyncio
@@ -12,9 +12,10 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from meshswarm.agent.entry.document import CHALLENGES
+from meshswarm.agent.entry.holds import MAX_HELD_IN_ALL, Holds, is_hold
 from meshswarm.model.entry import CHALLENGE_PORT
 
-MAX_CONNECTIONS = 64
+MAX_CONNECTIONS = 2 * MAX_HELD_IN_ALL
 MAX_REQUEST_BYTES = 16 << 10
 REQUEST_S = 5.0
 
@@ -43,7 +44,8 @@ def own_address_for(address: str) -> str:
 class Challenges:
     """Listens on the addresses at which this node's entries reach their host."""
 
-    def __init__(self) -> None:
+    def __init__(self, holds: Holds | None = None) -> None:
+        self._holds = holds
         self.thumbprint = ""
         self._servers: dict[str, asyncio.Server] = {}
         self._open = 0
@@ -66,7 +68,7 @@ class Challenges:
 
     async def _listen(self, address: str, port: int) -> None:
         self._servers[address] = await asyncio.start_server(
-            self._serve, address, port, limit=MAX_REQUEST_BYTES
+            self._serve, address, port, limit=MAX_REQUEST_BYTES, backlog=MAX_HELD_IN_ALL
         )
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -75,9 +77,16 @@ class Challenges:
             # Traefik answers 502 for a request that is broken, slow, or one too many.
             with suppress(OSError, EOFError, asyncio.LimitOverrunError):
                 if self._open <= MAX_CONNECTIONS:
-                    async with asyncio.timeout(REQUEST_S):
-                        request = await reader.readuntil(b"\r\n\r\n")
-                    writer.write(answer_to(request, self.thumbprint))
+                    await self._answer(reader, writer)
         finally:
             self._open -= 1
             writer.close()
+
+    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async with asyncio.timeout(REQUEST_S):
+            line = await reader.readuntil(b"\r")
+            if self._holds is None or not is_hold(line):
+                await reader.readuntil(b"\n\r\n")
+                writer.write(answer_to(line, self.thumbprint))
+                return
+        await self._holds.serve(line, reader, writer)

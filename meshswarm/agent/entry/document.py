@@ -6,9 +6,10 @@ each service has a file of its own, whose name says which labels are in it.
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from attrs import frozen
+from attrs import Factory, frozen
 
-from meshswarm.entry.labels import Balancer, Tree
+from meshswarm.agent.entry import second_pass
+from meshswarm.entry.labels import Balancer, Router, Tree
 from meshswarm.entry.routing import TO_HTTPS, Routed, Source, full_name, route
 from meshswarm.entry.traefik import AGENT_HOST, PING, PORTS, file_text, own_router
 from meshswarm.ids import ServiceId
@@ -29,6 +30,8 @@ class Document:
 
     files: Mapping[str, bytes]
     problems: Mapping[ServiceId, tuple[str, ...]]
+    ready: Mapping[ServiceId, bool] = Factory(dict)
+    """For each service that may go to zero, whether its requests go straight to tasks."""
 
 
 def sources_in(routes: Routes) -> list[Source]:
@@ -47,15 +50,32 @@ def file_name(source: Source) -> str:
 
 
 def document_of(
-    sources: Sequence[Source], routes: Routes, entry: Endpoint, challenges_url: str
+    sources: Sequence[Source],
+    routes: Routes,
+    entry: Endpoint,
+    challenges_url: str,
+    holds_url: str = "",
 ) -> Document:
-    """Return the document for the task `entry`, without certificates."""
+    """Return the document for the task `entry`, without certificates. The URLs lead to its agent,
+    or are empty."""
     tasks: dict[ServiceId, list[Endpoint]] = {source.id: [] for source in sources}
     for task in routes.tasks.values():
         if task.service_id in tasks:
             tasks[task.service_id].append(task)
     files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
-    for part in route(sources):
+    parts = route(sources)
+    ready = {
+        key: second_pass.is_ready(own)
+        for key, own in tasks.items()
+        if holds_url and routes.services[key].goes_to_zero
+    }
+    waits = {
+        name: not ready[part.source.id]
+        for part in parts
+        for name, balancer in part.balancers.items()
+        if part.source.id in ready and not balancer.url
+    }
+    for part in parts:
         targets, said, services = chosen(tasks[part.source.id]), list(part.problems), {}
         for name, balancer in part.balancers.items():
             places = [_place(one, balancer.port, entry, routes) for one in targets]
@@ -65,12 +85,17 @@ def document_of(
                     f"network across hosts with the entry, so add {balancer.port} to `ports`"
                 )
             services[name] = _service(balancer, filter(None, places))
-        groups = {"routers": _routers(part), "middlewares": part.middlewares, "services": services}
+        routers = _routers(part, waits)
+        groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
+        for name in part.balancers.keys() & waits.keys():
+            url = second_pass.hold_url(holds_url, entry.task_id, part.source.id)
+            more = second_pass.second_pass(name, part.balancers[name], entry, url)
+            groups = {kind: group | more[kind] for kind, group in groups.items()}
         if filled := {name: group for name, group in groups.items() if group}:
             files[file_name(part.source)] = file_text({"http": filled})
         if said:
             problems[part.source.id] = tuple(said)
-    return Document(files=files, problems=problems)
+    return Document(files=files, problems=problems, ready=ready)
 
 
 def certificates_file(pairs: Iterable[tuple[str, str]]) -> bytes:
@@ -86,25 +111,41 @@ def version_file(token: str) -> bytes:
     return file_text({"http": {"routers": {"version": own_router(rule, "api@internal", 2)}}})
 
 
+def metrics_file(token: str) -> bytes:
+    """Return the file that opens Traefik's metrics to requests with this token."""
+    rule = f"Host(`{AGENT_HOST}`) && Header(`{TOKEN_HEADER}`, `{token}`)"
+    router = own_router(rule, "prometheus@internal", 2)
+    return file_text({"http": {"routers": {"metrics": router}}})
+
+
 def router_of(name: str) -> tuple[ServiceId, str]:
     """Return the service and the name in its labels for the name of a router in Traefik's API."""
     written, _, service_id = name.partition("@")[0].partition("-")[2].rpartition("-")
     return ServiceId(service_id), written
 
 
-def _routers(part: Routed) -> Tree:
+def _routers(part: Routed, waits: Mapping[str, bool]) -> Tree:
+    """Return the routers. `waits` has the balancers of services that may go to zero, and says
+    whether their requests wait now."""
     return {
         f"{scheme}-{full_name(router.name, part.source.id)}": {
             "entrypoints": scheme,
             "rule": router.rule.text,
             "priority": str(router.priority),
-            "middlewares": [*router.middlewares, "retry"],
-            "service": router.balancer,
+            **_destination(router, waits.get(router.balancer)),
             **({"tls": "true"} if scheme == "https" else {}),
         }
         for router in part.routers
         for scheme in router.schemes
     }
+
+
+def _destination(router: Router, waits: bool | None) -> Tree:
+    if waits:
+        held = second_pass.held_name(router.balancer)
+        return {"middlewares": [*router.middlewares, held], "service": held}
+    retry = "retry" if waits is None else second_pass.PATIENT
+    return {"middlewares": [*router.middlewares, retry], "service": router.balancer}
 
 
 def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | None:
@@ -129,7 +170,11 @@ def _own_file(entry: Endpoint, challenges_url: str) -> bytes:
     to_https = {"redirectscheme": {"scheme": "https", "port": str(port), "permanent": "true"}}
     http: Tree = {
         "routers": {"ping": own_router(f"Path(`{PING}`)", "ping@internal")},
-        "middlewares": {"retry": _RETRY, TO_HTTPS: to_https},
+        "middlewares": {
+            "retry": _RETRY,
+            second_pass.PATIENT: second_pass.PATIENT_RETRY,
+            TO_HTTPS: to_https,
+        },
     }
     if challenges_url:
         http["routers"]["acme"] = own_router(f"PathPrefix(`{CHALLENGES}`)", "acme")

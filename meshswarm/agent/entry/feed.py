@@ -3,11 +3,15 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 
 from attrs import evolve
 
 from meshswarm import codec
 from meshswarm.agent.entry.challenges import LOOPBACK, Challenges, own_address_for
+from meshswarm.agent.entry.counters import counts_in, started_at
+from meshswarm.agent.entry.holds import Holds
 from meshswarm.agent.entry.keys import Keys
 from meshswarm.agent.entry.publisher import Publisher
 from meshswarm.agent.entry.traefik_task import TraefikTask
@@ -17,9 +21,11 @@ from meshswarm.agent.probes import address_of
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.entry.traefik import PORTS
-from meshswarm.errors import Unavailable
-from meshswarm.ids import TaskId
+from meshswarm.entry.traffic import COUNTS, WAKE, Counts, NodeCounts
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.ids import ServiceId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.entry import ENTRY, KEYS, STATUS, EntryStatus
@@ -31,6 +37,9 @@ log = logging.getLogger(__name__)
 
 FETCH_S = 3.0
 """How long new routes wait for a manager to provide certificates."""
+
+WAKE_S = 1.0
+"""The time between two calls that tell the leader of waiting requests."""
 
 
 class EntryFeed:
@@ -51,27 +60,46 @@ class EntryFeed:
         self._root = root
         self._publishers: dict[TaskId, Publisher] = {}
         self._keys = Keys(self._fetch)
-        self._challenges = Challenges()
+        self._holds = Holds()
+        self._challenges = Challenges(self._holds)
         self._obstacle = ""
         endpoint.on_call(f"task.{STATUS}", self._tell_status, roles={PeerRole.MANAGER})
+        serve_call(endpoint, COUNTS, self._tell_counts)
 
     async def follow(self, routes: Routes) -> None:
         """Return once each started Traefik of this node has the routes, or cannot get them now."""
         tasks = [(held, use) for held, use in self._running() if held.task_id in routes.tasks]
         self._publishers = {held.task_id: self._publisher(held, use) for held, use in tasks}
+        self._holds.keep(self._publishers)
         certificates = await self._keys.file(routes.certificates if tasks else {})
         urls = await self._listen(routes, [held for held, _ in tasks])
         async with asyncio.TaskGroup() as group:
             for task_id, publisher in self._publishers.items():
                 entry, url = routes.tasks[task_id], urls.get(task_id, "")
-                group.create_task(publisher.publish(routes, entry, certificates, url), name="entry")
+                acme = url if ENTRY in routes.http_entries else ""
+                work = publisher.publish(routes, entry, certificates, acme, url)
+                group.create_task(work, name="entry")
 
     async def run(self) -> None:
-        """Wait until cancelled, then stop answering challenges. Traefik serves on."""
+        """Tell the leader of waiting requests until cancelled, then stop listening. Traefik serves
+        on."""
         try:
-            await asyncio.Event().wait()
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(WAKE_S if self._holds.waiting else None):
+                        await self._holds.news.wait()
+                self._holds.news.clear()
+                await self._wake(sorted(self._holds.waiting))
         finally:
             self._challenges.keep(())
+
+    async def _wake(self, services: list[ServiceId]) -> None:
+        if services and (manager := self._manager()) is not None:
+            try:
+                link = self._endpoint.link(manager)
+                await link.call(Lane.DATA, WAKE, [services, False], timeout_s=FETCH_S)
+            except MeshswarmError as error:  # the next round tries again
+                log.info("the leader has not heard of waiting requests: %s", error.message)
 
     def _running(self) -> Iterator[tuple[Held, FileUse]]:
         """Yield the running tasks of the entry, each with the config with which it started."""
@@ -88,22 +116,25 @@ class EntryFeed:
             return known
         path = self._root.files(held.runtime, held.task_id) / place_of(0, use, held.runtime)
         folder = path if use.form is FileForm.FOLDER else path.parent
-        return Publisher(TraefikTask(held.task_id, self._runtimes[held.runtime], folder, address))
+        traefik = TraefikTask(held.task_id, self._runtimes[held.runtime], folder, address)
+        return Publisher(traefik, partial(self._holds.put, held.task_id))
 
     async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
-        """Return the URL to which each task passes challenges, if the cluster has an account."""
+        """Return the URL at which each task reaches the agent, if the cluster has an account or a
+        service that goes to zero."""
         account = routes.http_entries.get(ENTRY)
-        if account is None:
+        if account is not None:
+            self._challenges.thumbprint = account.thumbprint
+        elif not tasks or not any(one.goes_to_zero for one in routes.services.values()):
             return {}
-        self._challenges.thumbprint = account.thumbprint
         try:
             addresses = {one.task_id: own_address_for(one.address or LOOPBACK) for one in tasks}
             self._challenges.keep(addresses.values())
             urls = {key: await self._challenges.url_at(one) for key, one in addresses.items()}
         except OSError as error:
             if not self._obstacle:
-                log.warning("cannot listen for the challenges of the authority: %s", error)
-            self._obstacle = f"its agent cannot listen for the challenges of the authority: {error}"
+                log.warning("cannot listen for challenges and waiting requests: %s", error)
+            self._obstacle = f"its agent cannot listen for challenges and waiting requests: {error}"
             return {}
         self._obstacle = ""
         return urls
@@ -115,6 +146,29 @@ class EntryFeed:
         link = self._endpoint.link(manager)
         reply = await link.call(Lane.DATA, KEYS, list(names), timeout_s=FETCH_S)
         return codec.decode(b"".join(reply.payloads), dict[str, tuple[str, str]])
+
+    async def _tell_counts(self, request: Request) -> Reply:
+        """Return a `NodeCounts` for the services in the request.
+
+        During an update, a Traefik that starts or stops may not answer while the other one serves.
+        """
+        services = codec.structure(request.body, list[ServiceId])
+        entries: dict[str, dict[ServiceId, Counts]] = {}
+        failure = Unavailable("its Traefik does not run yet")
+        for task_id, publisher in list(self._publishers.items()):
+            try:
+                page = await publisher.traefik.metrics()
+            except Unavailable as error:
+                failure = error
+                continue
+            counts = await asyncio.to_thread(counts_in, page, services)
+            waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
+            entries[f"{task_id} {started_at(page)}"] = {
+                key: evolve(one, held=waiting.get(key, 0)) for key, one in counts.items()
+            }
+        if not entries:
+            raise failure
+        return Reply(None, (codec.encode(NodeCounts(entries=entries)),))
 
     async def _tell_status(self, request: Request) -> Reply:
         statuses = (one.status for one in self._publishers.values())

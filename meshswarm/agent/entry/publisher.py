@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from attrs import evolve
 
@@ -24,10 +24,19 @@ _ACCEPTED = "accepted.cbor"
 
 
 class Publisher:
-    """Supplies one Traefik. `status` says how the last call of `publish` ended."""
+    """Supplies one Traefik. `status` says how the last call of `publish` ended.
 
-    def __init__(self, traefik: TraefikTask) -> None:
+    `on_ready` gets `Document.ready`. A service is ready only while Traefik surely has its tasks.
+    """
+
+    def __init__(
+        self,
+        traefik: TraefikTask,
+        on_ready: Callable[[Mapping[ServiceId, bool]], None] = lambda ready: None,
+    ) -> None:
         self.traefik = traefik
+        self._on_ready = on_ready
+        self._ready: Mapping[ServiceId, bool] = {}
         self.status = EntryStatus(obstacle="Traefik is starting")
         self._done: object = None
         self._files: Mapping[str, bytes] = {}
@@ -37,13 +46,19 @@ class Publisher:
         self._accepted = self._saved()
 
     async def publish(
-        self, routes: Routes, entry: Endpoint, certificates: bytes | None, challenges_url: str
+        self,
+        routes: Routes,
+        entry: Endpoint,
+        certificates: bytes | None,
+        challenges_url: str,
+        holds_url: str = "",
     ) -> None:
         """Return once Traefik has these routes, or cannot get them now.
 
         If `certificates` is None, Traefik keeps those that it has.
         """
-        wanted = (routes, certificates, challenges_url)
+        urls = (challenges_url, holds_url)
+        wanted = (routes, certificates, urls)
         if wanted == self._done:
             if not await self.traefik.has_lost_document():
                 return
@@ -55,7 +70,7 @@ class Publisher:
             if certificates is None and not (self.traefik.folder / CERTIFICATES).exists():
                 raise Unavailable("no manager provides the certificates")
             more = {} if certificates is None else {CERTIFICATES: certificates}
-            status, self._done = await self._publish(routes, entry, more, challenges_url), wanted
+            status, self._done = await self._publish(routes, entry, more, urls), wanted
         except (MeshswarmError, OSError) as error:
             status = evolve(self.status, obstacle=str(error))
             if status != self.status:
@@ -63,7 +78,7 @@ class Publisher:
         self.status = status
 
     async def _publish(
-        self, routes: Routes, entry: Endpoint, more: Mapping[str, bytes], challenges_url: str
+        self, routes: Routes, entry: Endpoint, more: Mapping[str, bytes], urls: tuple[str, str]
     ) -> EntryStatus:
         """Load documents until one is in force. Each refusal takes one more file out."""
         sources = sources_in(routes)
@@ -71,8 +86,8 @@ class Publisher:
         self._refused = {name: why for name, why in self._refused.items() if name in names}
         while True:
             usable = await asyncio.to_thread(self._usable, sources)
-            document = await asyncio.to_thread(document_of, usable, routes, entry, challenges_url)
-            if await self._load({**document.files, **more}):
+            document = await asyncio.to_thread(document_of, usable, routes, entry, *urls)
+            if await self._switch(document, more):
                 break
         accepted = {source.id: source.labelled for source in usable}
         if accepted != self._accepted:
@@ -82,6 +97,16 @@ class Publisher:
             seen={source.id: source.labelled.digest for source in sources},
             problems=self._problems(sources, document),
         )
+
+    async def _switch(self, document: Document, more: Mapping[str, bytes]) -> bool:
+        """Load the document. Meanwhile only services that both documents serve count as ready."""
+        old, new = self._ready, document.ready
+        self._ready = {key: old.get(key, False) and new.get(key, False) for key in {*old, *new}}
+        self._on_ready(self._ready)
+        if is_loaded := await self._load({**document.files, **more}):
+            self._ready = new
+            self._on_ready(new)
+        return is_loaded
 
     async def _load(self, files: Mapping[str, bytes]) -> bool:
         """Return whether the files are in force. If not, `_refused` has grown."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from attrs import Factory, frozen
 
-from meshswarm.agent.entry.document import TOKEN_HEADER, version_file
+from meshswarm.agent.entry.document import TOKEN_HEADER, metrics_file, version_file
 from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.entry.traefik import AGENT_HOST, START_FILE, STARTED
@@ -56,6 +56,7 @@ class TraefikTask:
         self._task_id = task_id
         self._runtime = runtime
         self._token = ""
+        self._metrics_token = secrets.token_hex(16)
 
     async def has_started(self) -> bool:
         """Return whether Traefik has read its files once, and can be signalled."""
@@ -66,6 +67,15 @@ class TraefikTask:
         """Return whether Traefik answers, but not from the last document that it accepted."""
         status, _ = await asyncio.to_thread(self._ask, self._token)
         return status == STARTED
+
+    async def metrics(self) -> str:
+        """Return the page of metrics. Raises `Unavailable`."""
+        status, body = await asyncio.to_thread(self._ask, self._metrics_token, "/metrics")
+        if status == STARTED:
+            raise Unavailable("its Traefik has no metrics; `meshswarm entry enable` adds them")
+        if status != http.HTTPStatus.OK or len(body) >= MAX_ANSWER_BYTES:
+            raise Unavailable("its Traefik does not answer with metrics")
+        return body.decode(errors="replace")
 
     async def load(self, files: Mapping[str, bytes]) -> Verdict:
         """Replace the document. `CERTIFICATES` stays if it is not among the files.
@@ -99,6 +109,7 @@ class TraefikTask:
 
     def _write(self, files: Mapping[str, bytes], token: str) -> None:
         """Write the version's file last and under a new name: whoever sees it sees all others."""
+        files = {**files, "metrics.yml": metrics_file(self._metrics_token)}
         for name, content in files.items():
             replace_file(self.folder / name, content)
         for path in self.folder.glob("*.yml"):
@@ -106,12 +117,13 @@ class TraefikTask:
                 path.unlink()
         replace_file(self.folder / f"version-{secrets.token_hex(4)}.yml", version_file(token))
 
-    def _ask(self, token: str) -> tuple[int, bytes]:
-        """Ask for the routers that do not work. The status is 0 if there is no answer."""
+    def _ask(self, token: str, path: str = _DISABLED) -> tuple[int, bytes]:
+        """Ask for a page, by default of the routers that do not work. The status is 0 if there is
+        no answer."""
         try:
             with closing(http.client.HTTPConnection(*self.address, timeout=ASK_S)) as connection:
                 headers = {"Host": AGENT_HOST, TOKEN_HEADER: token}
-                connection.request("GET", _DISABLED, headers=headers)
+                connection.request("GET", path, headers=headers)
                 with connection.getresponse() as response:
                     return response.status, response.read(MAX_ANSWER_BYTES)
         except (OSError, http.client.HTTPException):

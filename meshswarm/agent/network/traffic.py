@@ -13,6 +13,7 @@ from pathlib import Path
 
 from attrs import evolve
 
+from meshswarm import codec
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
 from meshswarm.agent.network.echoes import Echoes, about_silence
@@ -24,7 +25,8 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import TaskRecord
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.network import Wire
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason
@@ -143,7 +145,8 @@ class Traffic:
     async def drain(self, assignment: Assignment | None) -> None:
         """Wait until a task that the managers stop has no more traffic.
 
-        A task does not wait if no other task can take its traffic, or if it has `stop_after`.
+        A task does not wait if it has `stop_after`, or if no other task can take its traffic and
+        the entry does not hold it.
         """
         if assignment is None or assignment.task.desired <= DesiredState.RUNNING:
             return
@@ -156,9 +159,22 @@ class Traffic:
             return
         others = chosen(outlook.endpoints.get(task.service_id, ()))
         endpoint = outlook.routes.tasks.get(task.id)
-        if endpoint is not None and any(one.standing is not Standing.LEAVING for one in others):
+        is_held = outlook.routes.services[task.service_id].goes_to_zero
+        if endpoint and (is_held or any(one.standing is not Standing.LEAVING for one in others)):
             await self.stream.confirm(outlook.routes.index)
             await self._await_answers(endpoint)
+
+    async def tell_answering(self, request: Request) -> Reply:
+        """Return those of the services in the request whose tasks here have open requests."""
+        endpoints, busy = self._outlook.endpoints if self._outlook else {}, []
+        for service_id in codec.structure(request.body, list[ServiceId]):
+            for task in chosen(endpoints.get(service_id, ())):
+                try:
+                    if task.node_id == self._node_id and await self._host.open_requests(task):
+                        busy.append(service_id)
+                except OSError as error:  # without `ss`, the service would never stop
+                    log.warning("cannot see the open requests of task=%s: %s", task.task_id, error)
+        return Reply(busy)
 
     def _is_out(self, task_id: TaskId) -> bool:
         if self._outlook is None:

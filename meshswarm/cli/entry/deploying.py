@@ -12,6 +12,7 @@ from meshswarm.entry.orders import obstacle_to, wanted_names
 from meshswarm.entry.routing import Routed, Source, route, sources_of
 from meshswarm.entry.rules import is_wildcard
 from meshswarm.entry.services import attached, is_own_proxy, labels_of, lacks_network, served_labels
+from meshswarm.entry.traffic import unmeasured
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY, EntryStatus
@@ -54,6 +55,7 @@ def left_outside(view: View) -> list[Service]:
 
 def check_routes(view: View, stack: StackSpec) -> None:
     """Warn of labels without effect. Raises `Invalid` if the entry would refuse routes."""
+    _warn_of_autoscaling(view, stack)
     specs = _for_entry(stack)
     if not specs:
         return
@@ -76,6 +78,12 @@ def check_routes(view: View, stack: StackSpec) -> None:
     if faults:
         message = f"the entry refuses routes of stack {stack.name}; nothing was changed"
         raise Invalid(message, details=faults, hint="meshswarm help entry")
+
+
+def _warn_of_autoscaling(view: View, stack: StackSpec) -> None:
+    for spec in stack.services:
+        for why in unmeasured(spec, has_entry=ENTRY in view.service_ids):
+            say(f"warning: {spec.name}: {why}")
 
 
 def _for_entry(stack: StackSpec) -> list[ServiceSpec]:

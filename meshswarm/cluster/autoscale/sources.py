@@ -2,16 +2,20 @@
 
 from collections.abc import Awaitable, Callable
 
+from meshswarm.cluster.autoscale.entry_source import EntrySource
 from meshswarm.cluster.autoscale.source import Source
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.ids import NodeId
+from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink
 
 
 def sources_of(
     manager: ManagerNode,
+    endpoint: Endpoint,
     reach: Callable[[NodeId], Awaitable[NodeLink]],
 ) -> list[Source]:
     """Return the manager's sources. `reach` gives the way to a node's agent."""
     sources: list[Source] = []
+    sources.append(EntrySource(manager, endpoint, reach))
     return sources

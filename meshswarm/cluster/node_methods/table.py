@@ -9,8 +9,9 @@ from meshswarm.cluster.node_methods import (
     volume_backups,
 )
 from meshswarm.cluster.node_methods.method import NodeMethod
+from meshswarm.entry.traffic import ANSWERING, COUNTS
 
-METHODS: dict[str, NodeMethod] = {}
+METHODS: dict[str, NodeMethod] = {COUNTS: NodeMethod(), ANSWERING: NodeMethod()}
 METHODS |= builds.METHODS
 METHODS |= disks.METHODS
 METHODS |= images.METHODS

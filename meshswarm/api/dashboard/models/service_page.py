@@ -28,6 +28,7 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.why import summary_of
 from meshswarm.control.why_job import why_job
+from meshswarm.entry.services import goes_to_zero
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service
 from meshswarm.model.task import Health, Task, TaskState
@@ -175,7 +176,8 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
     if state.condition is Condition.CHANGING:
         return (" is changing." if state.serving else " is starting.",)
     if not replicas:
-        return (" has no replicas.",)
+        is_idle = goes_to_zero(state.service.spec)
+        return (" is idle, and starts when it is needed." if is_idle else " has no replicas.",)
     return (" has completed." if state.detail == COMPLETED else " is well.",)
 
 
