@@ -5,6 +5,7 @@ import os
 import resource
 import signal
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -84,6 +85,14 @@ async def started(runtime: Runtime, shell: str, **changes: object) -> int:
     """The process id of a task that runs this line of shell."""
     await runtime.prepare(assignment(runs=spec("/bin/sh", "-c", shell, **changes)))
     return int((await runtime.start(T1)).runtime_id)
+
+
+async def test_the_processor_time_of_ended_children_counts(ground: ProcessGround) -> None:
+    child = f"{sys.executable} -Sc 'import time\nwhile time.process_time() < 0.1: pass'"
+    async with ground.running() as runtime:
+        pid = await started(runtime, f"{child}; exec sleep 60")
+        await _until(lambda: _proc(pid, "comm") == "sleep\n")
+        assert (await runtime.stats(T1)).cpu_ns >= 80_000_000
 
 
 async def test_the_process_id_is_the_commands_own(ground: ProcessGround) -> None:

@@ -123,14 +123,17 @@ def await_end(marks: Iterable[Mark], timeout_s: float) -> None:
 
 def session_stats(leader: Mark, found: Mapping[int, list[int]]) -> tuple[int, int, int]:
     """Return CPU time in ns, resident bytes and number of a session's processes, without its
-    leader."""
+    leader.
+
+    The time includes that of ended children, in which a forking server does all its work.
+    """
     ticks = pages = count = 0
     for pid in found.get(leader.pid, ()):
         fields = _stat(pid) if pid != leader.pid else None
-        if fields is not None and int(fields[3]) == leader.pid and fields[0] not in "ZX":
-            ticks += int(fields[11]) + int(fields[12])
+        if fields is not None and int(fields[3]) == leader.pid:
+            ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime, cstime
             pages += int(fields[21])
-            count += 1
+            count += fields[0] not in "ZX"
     return ticks * TICK_NS, pages * PAGE_BYTES, count
 
 
