@@ -35,6 +35,7 @@ from meshswarm.agent.state_keys import LockableKeys, StateKeys
 from meshswarm.agent.stats import serve_stats
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
+from meshswarm.agent.task_load import LoadServer
 from meshswarm.agent.task_record import Probed, TaskRecord
 from meshswarm.agent.volume_backups.server import BackupServer
 from meshswarm.agent.volumes.data import VolumeData
@@ -155,6 +156,7 @@ class Agent:
         BuildServer(settings, data_dir, self._space).serve(endpoint)
         serve_logs(endpoint, self._runtime_of)
         serve_stats(endpoint, self._runtimes.values(), data_dir)
+        LoadServer(endpoint, self._runtime_of)
 
     def _serve_registries(self) -> None:
         # Only the real Docker runtime has this part, and importing its class would load the SDK.

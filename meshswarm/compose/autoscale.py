@@ -20,6 +20,7 @@ from meshswarm.model.autoscale import (
     Period,
     Target,
 )
+from meshswarm.model.autoscale_checks import unmeasurable
 from meshswarm.model.service import Mode, ServiceSpec
 
 
@@ -66,16 +67,16 @@ ATTRIBUTES: Rows = (
         yes("target", section, "The load that one replica should have; the largest need counts"),
         *under(
             "target",
-            yes("cpu", _PERCENT, "The use of processors: 70%"),
-            yes("memory", _PERCENT, "The use of memory: 80%"),
+            yes("cpu", _PERCENT, "Percent of the reservation, else the limit, else one core: 70%"),
+            yes("memory", _PERCENT, "Percent of the reservation, else the limit: 80%"),
             yes("requests_per_s", _AMOUNT, "Requests a second through the HTTP entry"),
             yes("connections", _AMOUNT, "Open connections through the HTTP entry"),
             yes("latency_p95", _time, "The time within which 95% of requests are answered"),
             yes("command", section, "An amount of work that a program prints"),
-            yes("command.run", value_types.command, "The program, with its arguments"),
+            yes("command.run", value_types.command, "The program; it runs inside one replica"),
             yes("command.per_replica", _AMOUNT, "The amount for one replica (1)"),
             yes("prometheus", section, "An amount of work that a Prometheus server knows"),
-            yes("prometheus.url", text, "The address of the server"),
+            yes("prometheus.url", text, "The address of the server; only admins may set it"),
             yes("prometheus.query", text, "The query, which gives one number"),
             yes("prometheus.per_replica", _AMOUNT, "The amount for one replica (1)"),
         ),
@@ -116,6 +117,8 @@ def with_autoscale(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
         scale_down_after_s=given.get("scale_down_after", setting.scale_down_after_s),
         idle_after_s=given.get("idle_after", setting.idle_after_s),
     )
+    for metric, fault in unmeasurable(setting, spec.task):
+        (wanted or given).at(metric.value).fault(fault)
     return evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
 
 

@@ -11,7 +11,8 @@ from attrs import evolve, frozen
 from meshswarm.entry.services import served_labels, shared_ports, trespasses
 from meshswarm.errors import Denied
 from meshswarm.ids import JobId, ServiceId
-from meshswarm.model.access import Access, Need, check_role
+from meshswarm.model.access import Access, AccessRole, Need, check_role
+from meshswarm.model.autoscale import Metric
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
@@ -48,10 +49,30 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
     """Raise `Denied` if a client with this access may not propose the command."""
     for one in _each(command):
         check_role(client, access, Need(REGISTRY[type(one)].needs, f"`{in_words(one, view)}`"))
+        if access.role is not AccessRole.ADMIN:
+            _check_queries(one, client, access, view)
         if access.stacks:
             check_stacks(touched_by(one, view), client, access, view)
             for spec in _new_specs(one, view):
                 _check_hosts(spec, client, access, view)
+
+
+def _check_queries(command: Simple, client: str, access: Access, view: View) -> None:
+    """Raise `Denied` if the command makes the leader send a request that no admin has chosen.
+
+    The leader reaches addresses that tasks do not, and every client sees the result of a query.
+    """
+    jobs = command.spec.jobs if isinstance(command, commands.PutStack) else ()
+    for spec in (*_new_specs(command, view), *(job.service for job in jobs)):
+        present = view.service_named(spec.name)
+        if _query_of(spec) not in (None, present and _query_of(present.spec)):
+            what = f"setting the URL or query of the target `prometheus` of {spec.name}"
+            check_role(client, access, Need(AccessRole.ADMIN, what))
+
+
+def _query_of(spec: ServiceSpec) -> tuple[str, str] | None:
+    target = spec.autoscale.target(Metric.PROMETHEUS) if spec.autoscale else None
+    return None if target is None else (target.url, target.query)
 
 
 def _check_hosts(spec: ServiceSpec, client: str, access: Access, view: View) -> None:

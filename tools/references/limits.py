@@ -16,13 +16,14 @@ from meshswarm.api.dashboard import children, deploy, live, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.parsing import MAX_HEAD_BYTES
+from meshswarm.cluster.autoscale.fan_out import MAX_QUESTIONS, ROUND_S
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
-from meshswarm.model import addresses, alert, autoscale, node, registry
+from meshswarm.model import addresses, alert, autoscale, node, registry, task_load
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
@@ -69,6 +70,7 @@ def _size(value: int) -> str:
 
 REFUSED = "The command is refused"
 FAULT = "The file is refused, with the line"
+NO_MEASURE = "The measure is missing, so no step goes down"
 
 LIMITS = {
     "The cluster": (
@@ -137,6 +139,13 @@ LIMITS = {
         Limit("Logins", _number(registries.MAX_LOGINS), "Further ones are refused"),
         Limit("Bytes of a login", _number(registries.MAX_LOGIN_BYTES), "The login is refused"),
         Limit("Time to resolve a tag", f"{registry.ASK_S:g} s", "The deploy warns and goes on"),
+    ),
+    "Measures for autoscaling": (
+        Limit("Time for a command or query", f"{task_load.NUMBER_S:g} s", NO_MEASURE),
+        Limit("Characters of a command, URL or query", _number(task_load.MAX_QUESTION), FAULT),
+        Limit("Answer to a query", _size(task_load.MAX_ANSWER_BYTES), NO_MEASURE),
+        Limit("Nodes, commands or queries asked at once", _number(MAX_QUESTIONS), "Others wait"),
+        Limit("Time to ask all of them", f"{ROUND_S:g} s", NO_MEASURE),
     ),
     "Alerts": (
         Limit("Receivers", _number(alerts.MAX_RECEIVERS), REFUSED),

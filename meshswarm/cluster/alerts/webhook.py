@@ -3,6 +3,8 @@
 import asyncio
 import os
 import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import h11
 
@@ -18,26 +20,40 @@ async def post(webhook: Webhook, body: bytes) -> str:
 
     The reason has no part of the URL's path and none of the answer's text, which may repeat it.
     """
-    context = await asyncio.to_thread(ssl.create_default_context) if webhook.is_secure else None
     try:
-        reader, writer = await asyncio.open_connection(webhook.host, webhook.port, ssl=context)
-        try:
+        async with connected(webhook) as (reader, writer):
             status = await _exchange(webhook, body, reader, writer)
-        finally:
-            writer.transport.abort()
-    except ssl.SSLCertVerificationError as error:
-        return f"the webhook's certificate is not trusted: {error.verify_message}"
-    except ssl.SSLError as error:
-        return f"TLS with the webhook failed: {error.reason}"
-    except OSError as error:
-        number = error.errno or 0  # negative if the name was not found
-        words = os.strerror(number) if number > 0 else error.strerror
-        return f"the leader cannot reach the webhook: {words or 'no connection'}"
-    except h11.ProtocolError:
-        return "the webhook did not answer with HTTP"
+    except (OSError, h11.ProtocolError) as error:
+        return failure_of(error, "the webhook")
     if 300 <= status < 400:
         return f"the webhook answered {status}, and redirects are not followed"
     return "" if 200 <= status < 300 else f"the webhook answered {status}"
+
+
+@asynccontextmanager
+async def connected(
+    server: Webhook,
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Yield a connection to the server, with verified TLS for HTTPS. Raises `OSError`."""
+    context = await asyncio.to_thread(ssl.create_default_context) if server.is_secure else None
+    reader, writer = await asyncio.open_connection(server.host, server.port, ssl=context)
+    try:
+        yield reader, writer
+    finally:
+        writer.transport.abort()
+
+
+def failure_of(error: OSError | h11.ProtocolError, server: str) -> str:
+    """Return why a request failed. `server` is the name of the server in that sentence."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{server}'s certificate is not trusted: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        return f"TLS with {server} failed: {error.reason}"
+    if isinstance(error, OSError):
+        number = error.errno or 0  # negative if the name was not found
+        words = os.strerror(number) if number > 0 else error.strerror
+        return f"the leader cannot reach {server}: {words or 'no connection'}"
+    return f"{server} did not answer with HTTP"
 
 
 async def _exchange(

@@ -2,8 +2,10 @@
 
 from collections.abc import Awaitable, Callable
 
+from meshswarm.cluster.autoscale.amounts import CommandSource, PrometheusSource
 from meshswarm.cluster.autoscale.entry_source import EntrySource
 from meshswarm.cluster.autoscale.source import Source
+from meshswarm.cluster.autoscale.usage import UsageSource
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
@@ -16,6 +18,9 @@ def sources_of(
     reach: Callable[[NodeId], Awaitable[NodeLink]],
 ) -> list[Source]:
     """Return the manager's sources. `reach` gives the way to a node's agent."""
-    sources: list[Source] = []
-    sources.append(EntrySource(manager, endpoint, reach))
-    return sources
+    return [
+        UsageSource(reach),
+        CommandSource(reach),
+        PrometheusSource(),
+        EntrySource(manager, endpoint, reach),
+    ]

@@ -5,6 +5,7 @@ from meshswarm.cluster.node_methods import (
     disks,
     images,
     registries,
+    task_load,
     transfers,
     volume_backups,
 )
@@ -16,5 +17,6 @@ METHODS |= builds.METHODS
 METHODS |= disks.METHODS
 METHODS |= images.METHODS
 METHODS |= registries.METHODS
+METHODS |= task_load.METHODS
 METHODS |= transfers.METHODS
 METHODS |= volume_backups.METHODS

@@ -4,6 +4,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.autoscale import Autoscale, Scaling, Step, StepReason
+from meshswarm.model.autoscale_checks import unmeasurable
 from meshswarm.model.service import Mode, Service, ServiceSpec
 from meshswarm.store.autoscale_commands import StepReplicas
 from meshswarm.store.transaction import Transaction
@@ -48,6 +49,11 @@ def check(spec: ServiceSpec) -> None:
         raise Invalid(
             f"service {spec.name} is in mode {spec.mode.value}, so it cannot be autoscaled",
             hint="only replicated services follow their load",
+        )
+    for metric, fault in unmeasurable(spec.autoscale, spec.task) if spec.autoscale else ():
+        raise Invalid(
+            f"the target `{metric.value}` of service {spec.name} {fault}",
+            hint="meshswarm help autoscale",
         )
 
 
