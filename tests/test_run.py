@@ -58,3 +58,11 @@ def test_the_demo_avoids_a_taken_port_unless_the_user_chose_it(
         run.choose_demo_port()
         assert expected == os.environ["DEMO_PORT"]
     assert 1 == capsys.readouterr().err.count("export DEMO_PORT=8082")
+
+
+def test_the_two_ports_of_the_demo_differ(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run, "is_free", lambda port: port >= 8090)
+    for name in run.DEMO_PORTS:
+        monkeypatch.setenv(name, "")
+    run.choose_demo_port()
+    assert ["8090", "8091"] == [os.environ[name] for name in run.DEMO_PORTS]

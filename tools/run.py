@@ -28,7 +28,7 @@ PINS = ROOT / "tools" / "requirements.txt"
 FUZZ_PINS = ROOT / "tools" / "fuzz-requirements.txt"
 STAMP = VENV / "meshswarm-stamp"
 OLDEST_PYTHON = (3, 11)
-DEMO_PORT = 8080
+DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
 
 SIM_SEEDS, SIM_S = "1..120", "400"
 """The simulated runs of CI, and the seconds after which no more of them begin. They run beside the
@@ -96,14 +96,17 @@ def demo(arguments: Sequence[str]) -> int:
 
 
 def choose_demo_port() -> None:
-    """Set $DEMO_PORT to a free port if the usual one is taken, unless the user has set it."""
-    if os.environ.get("DEMO_PORT"):
-        return
-    port = next(filter(is_free, range(DEMO_PORT, 65_536)), DEMO_PORT)
-    if port != DEMO_PORT:
-        os.environ["DEMO_PORT"] = str(port)
-        advice = f"`export DEMO_PORT={port}` before you deploy it again"
-        print(f"run: port {DEMO_PORT} is taken, so the demo uses {port}; {advice}", file=sys.stderr)
+    """Choose a free port for each of the demo's that is taken, unless the user has set it."""
+    chosen: set[int] = set()
+    for name, usual in DEMO_PORTS.items():
+        free = (port for port in range(usual, 65_536) if port not in chosen and is_free(port))
+        given = os.environ.get(name, "")
+        port = int(given) if given.isdecimal() else next(free, usual)
+        chosen.add(port)
+        if not given and port != usual:
+            os.environ[name] = str(port)
+            advice = f"`export {name}={port}` before you deploy it again"
+            print(f"run: port {usual} is taken, so the demo uses {port}; {advice}", file=sys.stderr)
 
 
 def is_free(port: int) -> bool:

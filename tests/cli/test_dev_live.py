@@ -7,6 +7,7 @@ from attrs import evolve
 from rich.console import Console
 
 from meshswarm.cli.context_files import choose
+from meshswarm.cli.deploy import load_stack
 from meshswarm.cli.dev import live
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.live import Screen, example_of, try_next
@@ -15,7 +16,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
-from meshswarm.store.commands import SetNodeState
+from meshswarm.store.commands import ScaleService, SetNodeState
 from tests.support.fake_cluster import cluster_of, stack, then, with_stack, with_task
 
 
@@ -107,6 +108,20 @@ def test_with_long_names_a_command_comes_without_its_words(monkeypatch: pytest.M
     monkeypatch.setattr("meshswarm.cli.dev.live.program", lambda: ".venv/bin/meshswarm")
     service = "a-stack-with-a-name_and-a-service-too"
     assert f".venv/bin/meshswarm logs {service} -f" in try_next(service)
+
+
+def test_the_demo_offers_its_load_and_the_screen_tells_each_step(tmp_path: Path) -> None:
+    demo = load_stack(Path(__file__).parents[2] / "config/demo/compose.yml", None).spec
+    assert live.load_job_of(evolve(demo, jobs=())) is None
+    screen = Screen(Layout(tmp_path), example_of(demo), live.load_job_of(demo))
+    view = with_stack(cluster_of("n1"), demo)
+    solver = view.find_service("demo_solver")
+    screen.view = then(view, ScaleService(service_id=solver.id, replicas=2))
+    screen.changed()
+    text = "\n".join(drawn(screen, 50))
+    assert "job run demo_load" in text
+    assert "service scale demo_solver" not in text
+    assert "demo_solver scales from 1 to 2: set by a user" in text
 
 
 def test_a_cluster_without_services_suggests_a_deploy_first(

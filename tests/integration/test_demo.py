@@ -1,4 +1,4 @@
-"""The demo answers on one port, through a rolling update and the loss of the leader's host."""
+"""The demo answers on one port through an update and the loss of a host, and follows its load."""
 
 import contextlib
 import http.client
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.agent.network.netserver.directory import Directory
-from tests.support.dev import Dev, dev_cluster, eventually
+from tests.support.dev import Dev, dev_cluster, eventually, until_serving
 from tests.support.docker_engine import IMAGE
 from tests.support.patience import PATIENCE_S
 from tests.support.ports import free_port
@@ -66,10 +66,16 @@ def test_the_demo_answers_through_an_update_and_the_loss_of_a_host(
 ) -> None:
     port = free_port()
     monkeypatch.setenv("DEMO_PORT", str(port))
+    monkeypatch.setenv("DEMO_SOLVER_PORT", str(free_port()))
     with dev_cluster(tmp_path, "--deploy", str(DEMO)) as dev:
         with requests(port) as pages:
             eventually(lambda: len(set(filter(PAGE.fullmatch, list(pages)))) >= 3)
         eventually(lambda: "hello to web replica" in dev.run("logs", "demo_greeter"))
+
+        assert "job run demo_load" in dev.greeting
+        dev.run("job", "run", "demo_load", "--detach")
+        until_serving(dev, demo_solver=range(2, 9))
+        dev.run("job", "cancel", "demo_load")
 
         before = {task["id"] for task in dev.tasks("demo_web")}
         with requests(port) as pages:

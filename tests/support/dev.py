@@ -1,17 +1,20 @@
 """A real cluster of processes for tests: what `meshswarm dev --detach` starts, and its commands."""
 
+import asyncio
 import json
 import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from meshswarm.control.autoscale.supply import serving_tasks
+from meshswarm.store.view import View
 from tests.support.patience import PATIENCE_S
-from tools.bench.lab import command
+from tools.bench.lab import Lab, command, seen
 
 
 class Dev:
@@ -104,6 +107,23 @@ def eventually(holds: Callable[[], bool]) -> None:
     while not holds():
         assert time.monotonic() < deadline, "it did not come true in time"
         time.sleep(0.1)
+
+
+def until_serving(dev: Dev, **counts: Container[int]) -> None:
+    """Return once each named service has one of these numbers of serving tasks."""
+
+    def holds(view: View) -> bool:
+        services = {name: view.service_named(name) for name in counts}
+        return all(
+            service is not None and len(serving_tasks(view, service)) in counts[name]
+            for name, service in services.items()
+        )
+
+    async def watch() -> None:
+        async with Lab(dev.directory).client() as client:
+            await seen(client, holds, PATIENCE_S)
+
+    asyncio.run(watch())
 
 
 def is_alive(pid: int | str) -> bool:

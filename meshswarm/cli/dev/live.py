@@ -29,7 +29,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.model.network import Protocol
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode, ServiceSpec
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -57,6 +57,9 @@ HINT_WIDTH = 78
 DEPLOY = ("deploy", "run this folder's Compose file")
 """The first command to try if the cluster has no service."""
 
+LOAD_JOB = "load"
+"""The name of a job that the commands to try offer, in a stack with an autoscaled service."""
+
 TRY_NEXT = (
     ("dev kill leader", "lose the leader's host"),
     ("ps", "see what runs where"),
@@ -69,12 +72,12 @@ TRY_NEXT = (
 class Screen:
     """The state of the cluster and its latest events.
 
-    `example` is a service for the commands to try.
+    `example` is a service for the commands to try, and `load` a job that makes load.
     """
 
-    def __init__(self, layout: Layout, example: str | None = None) -> None:
+    def __init__(self, layout: Layout, example: str | None = None, load: str | None = None) -> None:
         self._layout = layout
-        self._example = example
+        self._example, self._load = example, load
         self._events: deque[str] = deque(maxlen=EVENTS_MAX)
         self._shown: dict[str, str] = {}
         self._draw: Callable[[], None] | None = None
@@ -99,6 +102,12 @@ class Screen:
         for node in self.view.sorted_nodes():
             why = f": {node.message}" if node.message else ""
             present[f"node {node.name}"] = f"{node.name} is {node.state.value}{why}"
+        for row in self.view.scalings.values():
+            if (service := self.view.services.get(row.service_id)) and row.steps:
+                step = row.steps[-1]
+                present[f"step {row.service_id}"] = (
+                    f"{service.spec.name} scales from {step.before} to {step.after}: {step.message}"
+                )
         present["leader"] = f"{self.leader} leads" if self.leader else "nobody leads"
         if self._draw is None:  # the picture has lines of its own for them
             present |= {line: line for line in self._addresses()}
@@ -123,13 +132,13 @@ class Screen:
         for line in self.entrances:
             say(line)
         say(f"try next, in another terminal ({self._layout.root}):")
-        for line in try_next(self._example or replicated_service(self.view)):
+        for line in try_next(self._example or replicated_service(self.view), load=self._load):
             say(f"  {line}")
 
     async def _follow_views(self, client: Client) -> None:
         while True:
             try:
-                async with aclosing(client.watch(*TABLES)) as views:
+                async with aclosing(client.watch(*TABLES, Table.SCALINGS)) as views:
                     async for self.view in views:
                         self.trouble = None
                         self.changed()
@@ -176,7 +185,7 @@ class Screen:
         nodes = rows.nodes(self.view, None if leader is None else leader.id)
         services = rows.services(self.view)
         example = self._example or replicated_service(self.view)
-        hints = [Text(f"  {line}") for line in try_next(example, self._lost())]
+        hints = [Text(f"  {line}") for line in try_next(example, self._lost(), self._load)]
         hints = [Text("in another terminal:", style="bold"), *hints, Text("")]
         room = height - len(nodes.rows) - 7  # title, 2 headings, 2 blank lines, last line, cursor
         addresses = self._addresses()[: max(0, min(ADDRESSES_MAX, room - EVENTS_MIN))]
@@ -230,16 +239,26 @@ def replicated_service(view: View) -> str | None:
     return next((spec.name for spec in services if spec.mode is Mode.REPLICATED), None)
 
 
-def try_next(service: str | None, lost: str | None = None) -> list[str]:
+def load_job_of(stack: "StackSpec | None") -> str | None:
+    """Return the stack's job that makes load for an autoscaled service; None if it has none."""
+    if stack is None or not any(spec.autoscale for spec in stack.services):
+        return None
+    name = f"{stack.name}_{LOAD_JOB}"
+    return name if any(job.name == name and job.is_manual for job in stack.jobs) else None
+
+
+def try_next(service: str | None, lost: str | None = None, load: str | None = None) -> list[str]:
     """Return commands to try, one a line, for a service of the cluster and a node that is down.
 
-    Without a service, the commands that need one give way to `deploy`.
+    Without a service, the commands that need one give way to `deploy`. `load` is a job to offer.
     The descriptions are left out if the lines would not fit a terminal of 80 columns.
     If the user chose another cluster, the commands name this one.
     """
     commands = list(TRY_NEXT)
     if lost is not None:
         commands[0] = (f"dev start {lost}", f"bring {lost} back")
+    if load is not None:
+        commands.insert(1, (f"job run {load}", "make load; replicas follow"))
     if service is None:
         commands = [DEPLOY, *(each for each in commands if "{service}" not in each[0])]
     called = program() if choice() in (None, DEV) else f"{program()} --context {DEV}"

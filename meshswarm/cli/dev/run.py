@@ -17,7 +17,14 @@ from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.dashboard import entrances
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.live import Screen, addresses_of, example_of, replicated_service, try_next
+from meshswarm.cli.dev.live import (
+    Screen,
+    addresses_of,
+    example_of,
+    load_job_of,
+    replicated_service,
+    try_next,
+)
 from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
 from meshswarm.cli.messages import say
 from meshswarm.cli.options import WAIT_S, Options
@@ -73,7 +80,8 @@ def in_foreground(options: Options, wanted: Wanted) -> int:
 
 async def _run(options: Options, files: Layout, stack: "Loaded | None") -> None:
     cancel_on_signal(signal.SIGTERM, signal.SIGHUP)
-    screen = Screen(files, example_of(stack.spec if stack else None))
+    deployed = stack.spec if stack else None
+    screen = Screen(files, example_of(deployed), load_job_of(deployed))
     screen.tell(f"starting {', '.join(node.name for node in files.nodes())} in {files.root}")
     async with supervising(files, screen.tell), options.connect(files.client) as client:
         await wait_until_up(client, files, screen.tell)
@@ -108,7 +116,8 @@ def in_background(options: Options, wanted: Wanted) -> None:
     for line in lines:
         say(line)
     say("try next, in any terminal:")
-    for line in try_next(example_of(stack.spec) if stack else known):
+    deployed = stack.spec if stack else None
+    for line in try_next(example_of(deployed) if stack else known, load=load_job_of(deployed)):
         say(f"  {line}")
 
 
