@@ -51,6 +51,8 @@ def test_the_setting_is_read_and_a_service_starts_at_its_minimum():
         ("0.5", ".inf", "must be a number greater than 0"),
         ("1m", "0s", "must be longer than 0s"),
         ("cpu:", "cpus:", "did you mean `cpu`"),
+        ("cpu:", "memory:", "set `deploy.resources.reservations.memory`"),
+        ("http://", "", "needs the URL of a server"),
         ("query: sum(queue), ", "", "needs `query`"),
         ("for: 10h, ", "", "needs `for`"),
         (", min: 4", "", "needs `min` or `max`"),
