@@ -39,12 +39,13 @@ async def names(http, **filters):
 
 async def test_the_life_of_a_network(tmp_path):
     async with api(tmp_path) as (_, http):
-        ranges = {"IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}}
+        ranges = {"IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}, "Options": {"mtu": "1400"}}
         made = (await http.post("/networks/create", json=BACK | ranges)).json()
-        assert "IPAM has no effect" in made["Warning"]
+        assert "IPAM, option mtu has no effect" in made["Warning"]
         assert 409 == (await http.post("/networks/create", json=BACK)).status_code
         row = (await http.get(f"/networks/{made['Id'][:12]}")).json()
         assert ("back", "swarm", "overlay") == (row["Name"], row["Scope"], row["Driver"])
+        assert ranges == {"IPAM": {"Config": row["IPAM"]["Config"]}, "Options": row["Options"]}
         assert ["back"] == await names(http, label=["a=1"], name=["^ba"], dangling=["true"])
         created = (await http.post("/services/create", json=WEB)).json()
         assert [made["Warning"]] == created["Warnings"]
@@ -70,6 +71,8 @@ async def test_networks_of_a_deploy_are_listed_once_beside_those_of_the_engine(
         await manager.propose(PutService(spec=spec))
         assert ["shop_default", "bridge"] == await names(http)
         assert ["shop_default"] == await names(http, scope=["swarm"])
+        await http.delete("/services/shop_web")
+        assert ["bridge"] == await names(http), "the engine's network outlives it for a while"
 
 
 async def test_roles_and_stacks_hold(tmp_path):

@@ -41,7 +41,6 @@ async def list_networks(request: Request) -> Response:
     filters.check_values("dangling", _BOOLEANS)
     view = backend_of(request).view
     used = {use.name for one in view.services.values() for use in one.spec.task.networks}
-    names = {one.name for one in networks.values()}
     of_engine = [] if filters["scope"] == ("swarm",) else await _of_engine(request)
 
     def rows() -> Iterator[Json | None]:
@@ -49,8 +48,10 @@ async def list_networks(request: Request) -> Response:
             passes = _passes(one, filters, is_used=one.name in used)
             yield ours.network_row(view, one) if passes else None
         for row in of_engine:
-            is_listed = (row.get("Labels") or {}).get(MADE_FOR) in names
-            yield None if is_listed or row.get("Scope") == "swarm" else row
+            # Also after its removal from the cluster, while its last containers stop. Otherwise
+            # `docker stack deploy` would not create it again, and `docker stack rm` would fail.
+            is_ours = MADE_FOR in (row.get("Labels") or {})
+            yield None if is_ours or row.get("Scope") == "swarm" else row
 
     return list_reply(request, rows())
 

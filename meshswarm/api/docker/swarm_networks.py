@@ -164,8 +164,14 @@ def _ranges(view: View, use: NetworkUse) -> list[Json]:
 
 
 def network_row(view: View, network: SwarmNetwork) -> Json:
-    """Return the network as `GET /networks` lists it."""
-    use = network.use
+    """Return the network as `GET /networks` lists it.
+
+    Posted fields come back even if they have no effect. Otherwise, tools that compare them would
+    replace the network at each run.
+    """
+    use, posted = network.use, network.posted
+    ipam, ranges = posted.get("IPAM", {}), _ranges(view, use)
+    ranges += [one for one in ipam.get("Config", ()) if one not in ranges]
     return {
         "Name": use.name,
         "Id": network_id(use.name),
@@ -173,15 +179,15 @@ def network_row(view: View, network: SwarmNetwork) -> Json:
         "Scope": "swarm",
         "Driver": network.driver,
         "EnableIPv4": True,
-        "EnableIPv6": bool(use.ipv6),
-        "IPAM": {"Driver": "default", "Options": None, "Config": _ranges(view, use)},
+        "EnableIPv6": posted.get("EnableIPv6", bool(use.ipv6)),
+        "IPAM": {"Driver": "default", "Options": ipam.get("Options"), "Config": ranges},
         "Internal": use.internal,
-        "Attachable": network.posted.get("Attachable", False),
+        "Attachable": posted.get("Attachable", False),
         "Ingress": False,
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
         "Containers": {},
-        "Options": dict(use.driver_options),
+        "Options": dict(use.driver_options) | posted.get("Options", {}),
         "Labels": dict(use.labels),
     }
 
