@@ -11,6 +11,7 @@ from meshswarm.api.docker.service_rows import service_row, service_status
 from meshswarm.api.docker.specs.names import network_id
 from meshswarm.api.docker.task_rows import TaskWriter
 from meshswarm.model.network import Network, NetworkUse, Port
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
 from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.store.commands import RestartService, ScaleService
@@ -50,6 +51,16 @@ VIEW = evolve(VIEW, networks=VIEW.networks.set(NETWORK.name, NETWORK))
 
 def row(task_id):
     return json.loads(TaskWriter(VIEW).text(VIEW.tasks[task_id]))
+
+
+def test_a_global_task_on_a_lost_node_is_not_offered_to_proxies():
+    agent, lost = builders.service("agent", mode=Mode.GLOBAL), evolve(N2, state=NodeState.DOWN)
+    rows = [builders.task(agent, 0, node, id=node.name) for node in (N1, lost)]
+    view = builders.view([N1, lost], [agent], rows)
+    shown = [json.loads(TaskWriter(view).text(task))["DesiredState"] for task in rows]
+    assert ["running", "shutdown"] == shown
+    counts = {"RunningTasks": 1, "DesiredTasks": 1, "CompletedTasks": 0}
+    assert counts == service_status(view, agent)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from meshswarm.api.docker.specs.changes import history_of, shown_spec, wording_f
 from meshswarm.api.docker.specs.names import network_id
 from meshswarm.api.docker.specs.wording import reworded
 from meshswarm.api.docker.specs.writing import docker_spec, labels_of, port_config
-from meshswarm.api.docker.task_rows import state_of
+from meshswarm.api.docker.task_rows import is_stranded, state_of
 from meshswarm.model.addresses import PREFIX
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import RolloutPhase
@@ -53,15 +53,16 @@ def service_status(view: View, service: Service) -> Json:
     """Return the numbers that `docker service ls` shows."""
     spec = service.spec
     tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
+    reachable = [task for task in tasks if not is_stranded(view, task)]
     desired = spec.replicas
     if spec.mode.is_global:
-        wanted = (task for task in tasks if task.desired <= DesiredState.RUNNING)
+        wanted = (task for task in reachable if task.desired <= DesiredState.RUNNING)
         desired = len({task.node_id for task in wanted if task.is_live or not spec.mode.is_job})
     elif spec.mode is Mode.REPLICATED_JOB:
         desired = spec.max_concurrent or spec.replicas
     current = (task for task in tasks if spec.mode.is_job and task.revision == service.revision)
     return {
-        "RunningTasks": sum(state_of(task) == "running" for task in tasks),
+        "RunningTasks": sum(state_of(task) == "running" for task in reachable),
         "DesiredTasks": desired,
         "CompletedTasks": sum(task.status.state is TaskState.COMPLETE for task in current),
     }

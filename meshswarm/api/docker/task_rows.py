@@ -16,6 +16,7 @@ from meshswarm.api.docker.swarm_networks import attached_network, network_of
 from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import PREFIX
 from meshswarm.model.network import NetworkUse
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.view import View
@@ -39,11 +40,19 @@ def state_of(task: Task) -> str:
     return STATES[status.state]
 
 
-def desired_of(task: Task, *, is_job: bool) -> str:
-    """Return Docker's desired state."""
+def is_stranded(view: View, task: Task) -> bool:
+    """Return whether the task's node is down. Global tasks stay assigned to such a node."""
+    node = view.nodes.get(task.node_id) if task.node_id else None
+    return node is not None and node.state is NodeState.DOWN
+
+
+def desired_of(view: View, task: Task, *, is_job: bool) -> str:
+    """Return Docker's desired state. Proxies leave out tasks with another one than `running`."""
     if task.desired is DesiredState.RUNNING and is_job:
         return "complete"
-    if task.desired <= DesiredState.RUNNING and task.status.state >= TaskState.COMPLETE:
+    if task.desired <= DesiredState.RUNNING and (
+        task.status.state >= TaskState.COMPLETE or is_stranded(view, task)
+    ):
         return "shutdown"
     return _DESIRED[task.desired]
 
@@ -85,7 +94,7 @@ class TaskWriter:
             f'{{"ID":{quoted(task.id)},"Version":{{"Index":{task.version}}},'
             f'"CreatedAt":"{time_text(task.created_at_ms)}","UpdatedAt":"{since}",{shared.text},'
             f'"Status":{{"Timestamp":"{since}",{_status(task, shared)}}},'
-            f'"DesiredState":"{desired_of(task, is_job=is_job)}"{rest}}}'
+            f'"DesiredState":"{desired_of(self._view, task, is_job=is_job)}"{rest}}}'
         )
 
     def _share(self, task: Task) -> _Shared:

@@ -72,7 +72,7 @@ def _passes(view: View, task: Task, filters: Filters) -> bool:
     return (
         filters.begins("id", task.id)
         and filters.begins("name", task.name)
-        and filters.equals("desired-state", desired_of(task, is_job=is_job))
+        and filters.equals("desired-state", desired_of(view, task, is_job=is_job))
         and (is_current or "_up-to-date" not in filters)
     )
 
