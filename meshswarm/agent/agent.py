@@ -138,7 +138,7 @@ class Agent:
             self._runtimes,
             memory,
             self._reporter.say,
-            FileStore(root, self._session.fetch, host.calls),
+            FileStore(root, self._session.fetch, host.calls, identity.name),
             host.wall_ms,
             alone_ms=lambda: self._lease.alone_ms(host.boot_ms()),
             on_record=self._look,

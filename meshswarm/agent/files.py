@@ -20,6 +20,7 @@ from attrs import frozen
 from meshswarm import codec
 from meshswarm.agent import archive_folders
 from meshswarm.agent.files_dir import FilesRoot, disk_failures
+from meshswarm.agent.filled_files import filled_contents
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process import launch_spec
@@ -55,8 +56,13 @@ class FileStore:
     """Puts the files of tasks in place and removes them."""
 
     def __init__(
-        self, root: FilesRoot, fetch: Fetch, calls: Callable[[str, int], Calls] = Calls
+        self,
+        root: FilesRoot,
+        fetch: Fetch,
+        calls: Callable[[str, int], Calls] = Calls,
+        node_name: str = "",
     ) -> None:
+        self._node_name = node_name
         self._root = root
         self._fetch = fetch
         self._calls = calls("files of tasks", PARALLEL)
@@ -117,6 +123,7 @@ class FileStore:
 
     def _write(self, assignment: Assignment, contents: list[bytes]) -> None:
         """Write the wanted files, then remove all others; raise `RuntimeFailure` if that fails."""
+        contents = filled_contents(assignment, contents, self._node_name)
         with disk_failures():
             self._write_all(assignment, contents)
 

@@ -9,7 +9,7 @@ from meshswarm import placeholders
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.ids import NodeId
 from meshswarm.model.node import ARCHITECTURES
-from meshswarm.model.task import Reason
+from meshswarm.model.task import Reason, Task
 from meshswarm.model.volume import Mount
 from meshswarm.store.assignments import Assignment
 
@@ -19,11 +19,7 @@ def filled(assignment: Assignment, node_id: NodeId, node_name: str) -> Assignmen
 
     :raises RuntimeFailure: if a placeholder is unknown.
     """
-    task, spec, machine = assignment.task, assignment.spec, platform.machine()
-    values = task.placeholder_values(node_id, node_name) | {
-        ".Node.Platform.OS": "linux",
-        ".Node.Platform.Architecture": ARCHITECTURES.get(machine, machine),
-    }
+    spec, values = assignment.spec, values_on_node(assignment.task, node_id, node_name)
     try:
         environment = {
             name: placeholders.filled(text, values) for name, text in spec.environment.items()
@@ -37,6 +33,15 @@ def filled(assignment: Assignment, node_id: NodeId, node_name: str) -> Assignmen
         raise RuntimeFailure(Reason.CREATE_FAILED, str(error)) from error
     named = evolve(spec, environment=environment, mounts=mounts, options=options)
     return evolve(assignment, spec=named, kept_volumes=kept)
+
+
+def values_on_node(task: Task, node_id: NodeId, node_name: str) -> dict[str, str]:
+    """Return the value of each placeholder for a task on this host."""
+    machine = platform.machine()
+    return task.placeholder_values(node_id, node_name) | {
+        ".Node.Platform.OS": "linux",
+        ".Node.Platform.Architecture": ARCHITECTURES.get(machine, machine),
+    }
 
 
 def _mount(mount: Mount, values: Mapping[str, str]) -> Mount:

@@ -17,6 +17,10 @@ class FileKind(Enum):
     SECRET = "secret"
 
 
+FOLDERS = {FileKind.SECRET: "/run/secrets", FileKind.CONFIG: "/"}
+"""The folders of a container in which Docker puts files with a relative target."""
+
+
 class FileForm(Enum):
     """How a node uses the content of a file. Plain processes can only use `WHOLE`."""
 
@@ -54,6 +58,8 @@ class FileUse:
     """The version of the config or secret that the task gets. 0 asks for the newest; the store
     replaces it by the actual version when it accepts the service."""
     form: FileForm = FileForm.WHOLE
+    is_template: bool = False
+    """Whether the node fills in the content for each task (`meshswarm.file_templates`)."""
 
 
 @frozen(kw_only=True)

@@ -46,6 +46,9 @@ async def test_the_life_of_a_service(tmp_path):
         assert 201 == made.status_code
         assert ["unknown fields have no effect: Colour"] == made.json()["Warnings"]
         refused(await http.post("/services/create", json=WEB), 409, "already exists")
+        refused(await http.post("/services/create", json=WEB | {"Name": "Web"}), 409, "exists")
+        refused(await http.put("/services"), 404, "page not found")
+        refused(await http.get("/v1.41/services/"), 404, "page not found")
         (row,) = (await http.get("/services?status=1")).json()
         assert (made.json()["ID"], 1) == (row["ID"], row["ServiceStatus"]["DesiredTasks"])
         path = f"/services/{row['ID'][:5]}/update?version={row['Version']['Index']}"
@@ -89,12 +92,26 @@ async def test_a_login_is_stored_for_the_registry_of_the_image(tmp_path):
         assert "anna" == backend.view.registry_logins["example.org"].username
 
 
+async def test_a_service_gets_a_templated_config_as_a_template(tmp_path):
+    spec = {"Name": "motd", "Data": encoded("{{.Task.ID}}"), "Templating": {"Name": "golang"}}
+    async with api(tmp_path) as (backend, http):
+        key = (await http.post("/configs/create", json=spec)).json()["ID"]
+        assert spec | {"Labels": {}} == (await http.get("/configs/motd")).json()["Spec"]
+        use = {"File": {"Name": "motd"}, "ConfigID": key, "ConfigName": "motd"}
+        user = WEB | {"TaskTemplate": {"ContainerSpec": {"Image": "web", "Configs": [use]}}}
+        await http.post("/services/create", json=user)
+        files = backend.view.service_named("web").spec.task.files
+        assert [True] == [one.is_template for one in files]
+
+
 @pytest.mark.parametrize("noun", ["Secret", "Config"])
 async def test_the_life_of_a_file(tmp_path, noun):
     root, spec = f"/{noun.lower()}s", {"Name": "key", "Data": encoded("open")}
     async with api(tmp_path) as (_, http):
-        template = spec | {"Templating": {"Name": "golang"}, "Data": encoded("{{ env `A` }}")}
-        refused(await http.post(f"{root}/create", json=template), 400, "not filled in")
+        template = spec | {"Templating": {"Name": "golang"}, "Data": encoded("\n{{ if 1 }}")}
+        refused(await http.post(f"{root}/create", json=template), 400, "line 2 of the template")
+        template |= {"Templating": {"Name": "jinja"}}
+        refused(await http.post(f"{root}/create", json=template), 400, "no template driver")
         key = (await http.post(f"{root}/create", json=spec)).json()["ID"]
         refused(await http.post(f"{root}/create", json=spec), 409, "already exists")
         row = (await http.get(f"{root}/{key[:4]}")).json()

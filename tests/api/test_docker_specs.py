@@ -281,6 +281,8 @@ def with_port(mode="vip", name="web"):
     [
         (plain("a.b"), "valid as a DNS name"),
         ({"Name": "web"}, "image reference must be provided"),
+        (with_container(Image="example.org/Web:1"), "not a valid repository/tag"),
+        (with_container(Image="web::"), "not a valid repository/tag"),
         (plain(Runtime="plugin"), "Runtime must be one of container"),
         (plain(Networks=[{"Target": "front"}]), "network front not found"),
         (plain(Networks=[{"Target": "host"}, {"Target": "back"}]), "does not go with others"),
@@ -306,6 +308,7 @@ def test_what_cannot_run_is_refused(posted, words):
     [
         (plain(Placement={"Preferences": [{"Spread": {"SpreadDescriptor": "a"}}]}), "Preferences"),
         (plain(Placement={"Platforms": [{"OS": "a"}, {"OS": "b"}]}), "n1 has none of them"),
+        (with_container(Mounts=[{"Type": "volume", "Target": "data"}]), "tasks will fail"),
         (with_container(Privileges={"CredentialSpec": {"File": "a"}}), "CredentialSpec"),
     ],
 )

@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from meshswarm import file_templates
 from meshswarm.agent import pipe_server
 from meshswarm.agent.entry import holds
 from meshswarm.agent.entry.second_pass import HOLD_S
@@ -101,6 +102,11 @@ LIMITS = {
         Limit("Size of a config", f"{_number(configs.MAX_CONFIG_BYTES)} bytes", REFUSED),
         Limit("Secrets", _number(files.MAX_SECRETS), REFUSED),
         Limit("Size of a secret", f"{_number(files.MAX_SECRET_BYTES)} bytes", REFUSED),
+        Limit(
+            "Size of a filled-in template",
+            f"{_number(file_templates.MAX_FILLED_BYTES)} bytes",
+            "The task fails",
+        ),
         Limit("Configs and secrets of a service", _number(files.MAX_FILES), REFUSED),
         Limit("Deadline of a drain", f"{users.MAX_DRAIN_S // 86_400} days", REFUSED),
     ),

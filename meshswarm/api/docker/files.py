@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from meshswarm import file_templates
 from meshswarm.api.access import LOOKING
 from meshswarm.api.docker.bodies import LABELS, Json, json_of
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
@@ -17,7 +18,7 @@ from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.lookup import find
 from meshswarm.api.docker.query import object_version, out_of_sequence
 from meshswarm.api.docker.replies import head, list_reply, reply
-from meshswarm.api.docker.specs.names import file_id
+from meshswarm.api.docker.specs.names import TEMPLATING, file_id
 from meshswarm.api.docker.specs.shape import DRIVER
 from meshswarm.client import Client
 from meshswarm.cluster.client_needs import TABLE_NEEDS
@@ -28,9 +29,6 @@ from meshswarm.model.file import FileKind, Secret
 from meshswarm.store.commands import PutConfig, PutSecret
 from meshswarm.store.docker_commands import ReleaseFile
 from meshswarm.store.view import Table, View
-
-TEMPLATING = "io.meshswarm.templating"
-"""The label that keeps the name of `Spec.Templating`. Docker's clients do not see it."""
 
 IDS_IN_A_TURN = 500
 """How many ids a search computes before the manager's other work gets a turn."""
@@ -89,7 +87,10 @@ class Files:
             )
         if not data:
             raise Invalid(f"{noun} data must be larger than 0 bytes")
-        command = await self._put(client, name, data, _labels_of(posted), Version(0))
+        labels = _labels_of(posted)
+        if TEMPLATING in labels:
+            await asyncio.to_thread(_check_template, labels[TEMPLATING], data)
+        command = await self._put(client, name, data, labels, Version(0))
         try:
             await client.propose(command)
         except Conflict:
@@ -174,12 +175,16 @@ def _data_of(posted: Json) -> bytes:
         data = base64.b64decode(posted.get("Data", ""), validate=True)
     except ValueError:
         raise Invalid("invalid JSON: Data must be in base64") from None
-    if posted.get("Templating") and b"{{" in data:
-        raise Invalid(
-            "templates in configs and secrets are not filled in",
-            hint="store the final content, or put placeholders into the service's environment",
-        )
     return data
+
+
+def _check_template(driver: str, data: bytes) -> None:
+    if driver != "golang":
+        raise Invalid(f"there is no template driver {driver[:80]!r}", hint="use golang")
+    try:
+        file_templates.check(data)
+    except file_templates.BadTemplate as error:
+        raise Invalid(str(error)) from None
 
 
 def _labels_of(posted: Json) -> dict[str, str]:

@@ -16,6 +16,7 @@ from meshswarm.api.access import caller_of
 from meshswarm.api.docker.engine import USING_THE_ENGINE, Engine, Exchange, NoEngine, engine_of
 from meshswarm.api.docker.raw_stream import join
 from meshswarm.api.exchange import refusal
+from meshswarm.errors import NotFound
 
 SWARM_ROOTS = "swarm|nodes|services|tasks|secrets|configs"
 """The engine never gets these paths: it may be part of a swarm of its own."""
@@ -134,4 +135,16 @@ def _catch_all() -> Route:
     return route
 
 
-ROUTES = (_catch_all(),)
+def _unknown() -> Route:
+    """Answer other calls about the swarm as Docker does, which neither redirects nor sends 405."""
+
+    async def not_found(_request: Request) -> Response:
+        raise NotFound("page not found")
+
+    methods = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+    route = Route("/swarm", not_found, methods=methods, name="docker unknown")
+    route.path_regex = re.compile(rf"^(?:/v[0-9.]+)?/(?:{SWARM_ROOTS})(?:/|$)")
+    return route
+
+
+ROUTES = (_catch_all(), _unknown())

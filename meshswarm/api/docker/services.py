@@ -77,6 +77,8 @@ async def create_service(request: Request) -> Response:
     name = posted.setdefault("Name", f"service-{digest_id(os.urandom(8))[:8]}")
     view = await state_for(request)
     command, warnings = changes.creation(view, posted)
+    if name.lower() in map(str.lower, view.service_ids):  # DNS cannot tell them apart
+        raise changes.name_taken(name)
     warnings += await take_login(request, view, command)
     try:
         await client.propose(command)

@@ -14,6 +14,7 @@ from meshswarm.model.autoscale import Autoscale, Metric, Period, Scaling, Step, 
 from meshswarm.model.credential import Credential, CredentialKind
 from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm, ShownToken
+from meshswarm.model.file import FileUse
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
@@ -40,6 +41,7 @@ NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
 NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})
 NEWS |= News(attributes={ForgetVolumes: frozenset({"if_unused"})})
 NEWS |= News(attributes={RemoveMember: frozenset({"is_lost"})})
+NEWS |= News(attributes={FileUse: frozenset({"is_template"})})
 NEWS |= News(members={MountKind: frozenset({"IMAGE"})})
 
 NEWS |= News(

@@ -14,7 +14,7 @@ from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.specs import names
 from meshswarm.api.docker.specs.findings import Findings
 from meshswarm.api.docker.specs.shape import SECOND
-from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.file import FOLDERS, FileUse
 from meshswarm.model.service import HealthCheck, RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.view import View
@@ -22,7 +22,11 @@ from meshswarm.store.view import View
 LEAST_INTERVAL_NS = 1_000_000
 """Engines refuse shorter times in a health check."""
 
-_FOLDERS = {FileKind.SECRET: "/run/secrets", FileKind.CONFIG: "/"}
+_IMAGE = re.compile(
+    r"(?:(?:[\w.-]+|\[[\w:.]+\])(?::[0-9]+)?/)?"  # the registry
+    r"[a-z0-9][a-z0-9._/-]*(?::\w[\w.-]*)?(?:@[\w+.-]+:\w+)?",
+    re.ASCII,
+)
 
 
 def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> TaskSpec:
@@ -58,7 +62,7 @@ def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findin
 def _check(task: TaskSpec, found: Findings) -> None:
     if task.runtime is RuntimeKind.DOCKER and not task.image:
         found.faults.append("ContainerSpec: image reference must be provided")
-    if task.image and not re.fullmatch(r"[\w\[][\w.:/@\[\]-]{0,500}", task.image, re.ASCII):
+    if task.image and (len(task.image) > 500 or not _IMAGE.fullmatch(task.image)):
         found.faults.append(f"ContainerSpec: {task.image[:80]!r} is not a valid repository/tag")
     targets = Counter(one.target for one in task.mounts) + Counter(one.target for one in task.files)
     twice = (path for path, count in targets.items() if count > 1)
@@ -132,8 +136,10 @@ def _security(posted: Json, found: Findings) -> Iterator[str]:
 def _mount(posted: Json, found: Findings) -> Mount:
     kind, target, source = MountKind(posted["Type"]), posted.get("Target", ""), posted.get("Source")
     field = f"ContainerSpec.Mounts, {target[:80]!r}"
-    if not target.startswith("/"):
+    if not target:
         found.faults.append(f"{field}: the target must be an absolute path")
+    elif not target.startswith("/"):  # Swarm accepts the service, and clients rely on that
+        found.warnings.append(f"{field}: tasks will fail, since the target is not an absolute path")
     if kind is MountKind.BIND and not (source or "").startswith(("/", "{{")):
         found.faults.append(f"{field}: the source of a bind mount must be an absolute path")
     if kind is MountKind.VOLUME and (source or "").startswith("/"):
@@ -187,13 +193,14 @@ def _files(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> I
         for one in posted.get(f"{noun}s", ()):
             name, file = one.get(f"{noun}Name", ""), one.get("File", {})
             is_known = one.get(f"{noun}ID") == names.file_id(view, kind, name)
-            if not is_known or view.file(kind, name) is None:
+            row = view.file(kind, name)
+            if not is_known or row is None:
                 found.faults.append(f"{kind.value} not found: {name[:80]}")
             owners = [file.get(key) or "0" for key in ("UID", "GID")]
             if not file.get("Name") or not all(re.fullmatch("[0-9]{1,9}", n) for n in owners):
                 found.faults.append(f"{kind.value} {name[:80]} needs File.Name, and numeric owners")
                 continue
-            folder = _FOLDERS[kind] if runtime is RuntimeKind.DOCKER else ""
+            folder = FOLDERS[kind] if runtime is RuntimeKind.DOCKER else ""
             yield FileUse(
                 kind=kind,
                 source=name,
@@ -201,4 +208,5 @@ def _files(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> I
                 uid=int(owners[0]),
                 gid=int(owners[1]),
                 mode=file.get("Mode", 0o444) & 0o7777,
+                is_template=row is not None and names.TEMPLATING in row.labels,
             )
