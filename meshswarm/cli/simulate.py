@@ -97,7 +97,7 @@ def simulate(
     healthy: HealthyTime = None,
     output: Output = None,
 ) -> None:
-    """Predict what a lost node, a changed service or more load leads to.
+    """Predict what a lost node, a change or more load leads to.
 
     The command runs the managers' controllers on a copy of the cluster's state, on this host.
     Nothing in the cluster changes. All the named events happen at the same time.
