@@ -28,6 +28,7 @@ from meshswarm.cluster.journal.check import LIVE
 from meshswarm.cluster.locked_manager import LockedManager
 from meshswarm.cluster.manager_node import ManagerNode, Restored
 from meshswarm.cluster.outdated_data import Outdated
+from meshswarm.cluster.pools.keeper import PoolKeeper
 from meshswarm.cluster.rosters import MANAGERS
 from meshswarm.cluster.transfer_reminders import TransferReminders
 from meshswarm.cluster.volume_backups import BackupRunner
@@ -175,6 +176,7 @@ async def _serve(
                     ("backups", manager and BackupRunner(manager, agent.reach)),
                     ("alerts", manager and Notifier(manager, identity_of(settings).cluster_name)),
                     ("autoscale", autoscaler),
+                    ("pools", manager and PoolKeeper(manager, settings.cluster.id)),
                     ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),

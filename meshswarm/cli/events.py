@@ -164,6 +164,7 @@ def _tables() -> "tuple[Table, ...]":
 
     return (
         Table.NODES,
+        Table.NODE_POOLS,
         Table.SERVICES,
         Table.REVISIONS,
         Table.ROLLOUTS,

@@ -9,6 +9,8 @@ from meshswarm.cli.arguments import Node, Nodes, ThisNode
 from meshswarm.cli.joining import join
 from meshswarm.cli.listing import Filters, Watch, show_list
 from meshswarm.cli.options import Format, NoWait, Output, Seconds, Stale, Timeout, options_of
+from meshswarm.cli.pools import providers
+from meshswarm.cli.pools.commands import autoscale
 from meshswarm.cli.ps import Every, show_tasks
 
 if TYPE_CHECKING:
@@ -232,6 +234,8 @@ app.command("promote")(members.promote)
 app.command("demote")(members.demote)
 app.command("leave")(members.leave)
 app.command("rm")(members.remove)
+app.command("autoscale")(autoscale)
+app.add_typer(providers.app, name="provider")
 
 
 def _set(

@@ -58,6 +58,7 @@ TABLE_NEEDS: Mapping[Table, Need] = {
     Table.DOCKER_SWARMS: Need(ADMIN, "listing join tokens"),
     Table.CREDENTIALS: Need(ADMIN, "listing credentials"),
     Table.JOIN_TOKENS: Need(ADMIN, "listing join tokens"),
+    Table.NODE_POOLS: Need(ADMIN, "listing the pools of nodes"),
     Table.ALERT_RECEIVERS: Need(ADMIN, "listing the receivers of alerts"),
 }
 """The tables that are not for everybody. Contents of secrets are encrypted in them."""

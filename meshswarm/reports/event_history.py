@@ -21,6 +21,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
+from meshswarm.reports.pool_events import pool_events
 from meshswarm.reports.transfer_events import transfer_events
 from meshswarm.reports.wording import instant, is_restarting, node_name
 from meshswarm.store.handlers.autoscale import scaling_of
@@ -83,6 +84,7 @@ def past(view: View) -> list[Event]:
         found += service_past(view, service)
         found += _endpoints_past(view, service)
     found += (Event(**fields) for fields in transfer_events(None, view))
+    found += (Event(**fields) for fields in pool_events(None, view))
     found += _backups(view, view.runs.values())
     for node in view.nodes.values():
         found += node_past(node)
@@ -111,6 +113,7 @@ def changes(before: View, after: View) -> list[Event]:
     for node in _gone(before.nodes, after.nodes):
         found.append(_node(node, "removed", after.clock_ms))
     found += (Event(**fields) for fields in transfer_events(before, after))
+    found += (Event(**fields) for fields in pool_events(before, after))
     found += _endpoint_changes(before, after)
     found += _backups(after, (r for key, r in after.runs.items() if before.runs.get(key) != r))
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
@@ -128,6 +131,8 @@ def _order(event: Event) -> tuple[int, int]:
     For example a node is lost, so its tasks are lost, so new tasks replace them.
     """
     kinds = ("node", "volume", "config", "secret", "service", "stack", "rollout", "backup", "task")
+    if event.kind == "pool":
+        return event.at_ms, -1
     if event.kind == "endpoint":
         return event.at_ms, len(kinds) + 2
     later = 0

@@ -24,6 +24,7 @@ from meshswarm.store import (
     member_commands,
     network_commands,
     node_commands,
+    pool_commands,
     registry_commands,
     transfer_commands,
     volume_commands,
@@ -46,6 +47,7 @@ from meshswarm.store.handlers import (
     networks,
     nodes,
     placements,
+    pools,
     registries,
     restored,
     rollouts,
@@ -191,7 +193,18 @@ REGISTRY: Mapping[type, Row] = {
     ),
     alert_commands.RemoveReceiver: Row(alerts.remove_receiver, "remove alert receiver {name}"),
     alert_commands.CheckReceiver: Row(alerts.check_receiver, "test alert receiver {name}"),
+    pool_commands.PutPool: Row(
+        pools.put_pool,
+        lambda c, _: f"put pool {c.name} of {c.spec.min_nodes} to {c.spec.max_nodes} nodes",
+    ),
+    pool_commands.RemovePool: Row(pools.remove_pool, "remove pool {name}"),
     # Managers
+    pool_commands.StepPool: Row(
+        pools.step_pool, lambda c, _: f"pool {c.name} has {len(c.state.nodes)} nodes"
+    ),
+    pool_commands.PutPoolToken: Row(
+        pools.put_pool_token, lambda c, _: f"create a join token for {c.node} of pool {c.name}"
+    ),
     autoscale_commands.StepReplicas: Row(
         autoscale.step_replicas,
         lambda c, view: (

@@ -27,6 +27,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -76,6 +77,7 @@ class Delta:
     alerts: tuple[Alert, ...] = ()
     notifications: tuple[Notification, ...] = ()
     scalings: tuple[Scaling, ...] = ()
+    node_pools: tuple[NodePool, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -21,6 +21,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -64,6 +65,7 @@ class Table(Enum):
     ALERTS = "alerts"
     NOTIFICATIONS = "notifications"
     SCALINGS = "scalings"
+    NODE_POOLS = "node_pools"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -88,6 +90,7 @@ PlainRow = (
     | Alert
     | Notification
     | Scaling
+    | NodePool
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -137,5 +140,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.ALERTS: PlainTable(Alert, attrgetter("key")),
     Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
     Table.SCALINGS: PlainTable(Scaling, attrgetter("service_id")),
+    Table.NODE_POOLS: PlainTable(NodePool, attrgetter("name")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

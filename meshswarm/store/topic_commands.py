@@ -22,6 +22,7 @@ from meshswarm.store.member_commands import (
 )
 from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.pool_commands import PoolCommand
 from meshswarm.store.registry_commands import RegistryCommand
 from meshswarm.store.transfer_commands import TransferCommand
 from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
@@ -52,6 +53,7 @@ TopicCommand = (
     | ForgetNetwork
     | RegistryCommand
     | EntryCommand
+    | PoolCommand
     | ImageCommand
     | DockerCommand
     | AlertCommand

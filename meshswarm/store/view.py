@@ -27,6 +27,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
+from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
@@ -111,6 +112,7 @@ class View:
     alerts: Map[str, Alert] = Map()
     notifications: Map[str, Notification] = Map()
     scalings: Map[ServiceId, Scaling] = Map()
+    node_pools: Map[str, NodePool] = Map()
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()

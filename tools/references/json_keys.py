@@ -49,6 +49,7 @@ from tools.references import (
     image_keys,
     manager_keys,
     network_keys,
+    pool_keys,
     registry_keys,
     transfer_keys,
     volume_backup_keys,
@@ -337,7 +338,7 @@ SECTIONS = (
         keys_of(event_history.Event.row),
         {
             "at": "When it happened",
-            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `volume`, `backup`, "
+            "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `pool`, `volume`, `backup`, "
             "`stack`, `config`, `secret` or `user`",
             "name": "What it happened to; for `user`, who asked",
             "event": "What happened",
@@ -454,6 +455,7 @@ SECTIONS = (
         },
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
+    *(Section(*one) for one in pool_keys.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `deploy --detach` and `service rm`",

@@ -19,13 +19,17 @@ from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.autoscale.fan_out import MAX_QUESTIONS, ROUND_S
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
+from meshswarm.cluster.pools import provider
 from meshswarm.cluster.volume_backups import MAX_AT_ONCE
 from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
 from meshswarm.control.idle_slots import HISTORY
+from meshswarm.control.pools.provider_answers import Verb
+from meshswarm.control.pools.steps import DRAIN_MS, MAX_COMING
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
 from meshswarm.model import addresses, alert, autoscale, node, registry, task_load
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
+from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
@@ -41,6 +45,7 @@ from meshswarm.store.handlers import (
     jobs,
     members,
     placements,
+    pools,
     registries,
     transfers,
     users,
@@ -152,6 +157,17 @@ LIMITS = {
         Limit("Answer to a query", _size(task_load.MAX_ANSWER_BYTES), NO_MEASURE),
         Limit("Nodes, commands or queries asked at once", _number(MAX_QUESTIONS), "Others wait"),
         Limit("Time to ask all of them", f"{ROUND_S:g} s", NO_MEASURE),
+    ),
+    "Pools of nodes": (
+        Limit("Pools", _number(pools.MAX_POOLS), REFUSED),
+        Limit("Nodes of a pool", _number(MAX_POOL_NODES), REFUSED),
+        Limit("Characters of a pool's settings", _number(pools.MAX_SPEC_CHARACTERS), REFUSED),
+        Limit("Nodes of a pool on their way", _number(MAX_COMING), "The others wait"),
+        Limit("Time for `add` or `remove`", f"{provider.CALL_S[Verb.ADD]:g} s", "It is killed"),
+        Limit("Time for `list`", f"{provider.CALL_S[Verb.LIST]:g} s", "It is killed"),
+        Limit("Answer to `list`", _size(provider.MAX_ANSWER_BYTES), "The call fails"),
+        Limit("Time for a pool's drain", f"{DRAIN_MS // 60_000} min", "The node stays"),
+        Limit("Events of a pool", _number(MAX_POOL_EVENTS), "The oldest are forgotten"),
     ),
     "Alerts": (
         Limit("Receivers", _number(alerts.MAX_RECEIVERS), REFUSED),

@@ -66,6 +66,10 @@ class NodeFiles:
         """Return the data directory."""
         return self.folder / "state"
 
+    def pool_mark(self, pool: str) -> Path:
+        """Return the file that exists if this pool has added the node."""
+        return self.folder / f"{pool}.pool"
+
     def last_words(self, lines: int = 5) -> list[str]:
         """Return the last lines of the latest process's output.
 
@@ -160,7 +164,7 @@ def make(root: Path, *, nodes: int | None, with_docker: bool) -> Layout:
 
     layout = Layout(root.resolve())
     if layout.exists:
-        present = len(layout.nodes())
+        present = sum(not any(node.folder.glob("*.pool")) for node in layout.nodes())
         if nodes not in (None, present):
             raise Conflict(
                 f"the cluster here has {present} nodes, not {nodes}",

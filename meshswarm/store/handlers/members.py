@@ -22,6 +22,7 @@ from meshswarm.store.member_commands import (
     SetMemberAddress,
     SetMemberRole,
 )
+from meshswarm.store.pool_rows import holder_of
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -76,10 +77,34 @@ def join_cluster(transaction: Transaction, command: JoinCluster) -> Effects:
             hint="meshswarm cluster token create --manager",
         )
     _add(transaction, new)
+    _add_to_pool(transaction, token.id, new)
     if token.uses_left is not None:
         left = evolve(token, uses_left=token.uses_left - 1)
         transaction.put_row(Table.JOIN_TOKENS, token.id, left)
     return ((new.name, "joined"),)
+
+
+def _add_to_pool(transaction: Transaction, token_id: str, new: NewMember) -> None:
+    """Record the key of a node that has joined with a pool's token, under the name it was given."""
+    found = holder_of(transaction.view, token_id)
+    if found is None:
+        return
+    pool, one = found
+    if one.name != new.name or one.node_id is not None:
+        raise Denied(
+            f"the token is only for the new node {one.name} of the pool {pool.name}",
+            hint=f"meshswarm node join - --name {one.name}",
+        )
+    nodes = tuple(evolve(row, node_id=new.id) if row is one else row for row in pool.state.nodes)
+    changed = evolve(pool, state=evolve(pool.state, nodes=nodes))
+    transaction.put_row(Table.NODE_POOLS, pool.name, changed)
+
+
+def expel_worker(transaction: Transaction, node_id: NodeId) -> None:
+    """Remove a worker at once, unless it is removed already."""
+    member = transaction.view.members.get(node_id)
+    if member is not None and not member.is_removed:
+        _finish(transaction, member, transaction.view.nodes.get(node_id))
 
 
 def put_client_key(transaction: Transaction, command: PutClientKey) -> Effects:

@@ -38,6 +38,8 @@ def begin_anew(transaction: Transaction, command: BeginAnew) -> Effects:
         transaction.drop_row(Table.MEMBERS, member_id)
     for token_id in sorted(view.join_tokens):
         transaction.drop_row(Table.JOIN_TOKENS, token_id)
+    for name in sorted(view.node_pools):  # their hosts belong to the old cluster
+        transaction.drop_row(Table.NODE_POOLS, name)
     for credential_id in sorted(view.credentials):
         transaction.drop_row(Table.CREDENTIALS, credential_id)
     for key_id in sorted(view.cluster_locks):

@@ -18,6 +18,15 @@ from meshswarm.model.file import FileUse
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.job import RunReason
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.node_pool import (
+    NodeOffer,
+    NodePool,
+    PoolEvent,
+    PoolNode,
+    PoolPhase,
+    PoolSpec,
+    PoolState,
+)
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import Reason
@@ -32,6 +41,7 @@ from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
 from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
 from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
+from meshswarm.store.pool_commands import PoolCommand
 from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transfer_commands import TransferCommand
 from meshswarm.store.view import Table
@@ -72,6 +82,11 @@ NEWS |= News(
     tables=frozenset({Table.ALERT_RECEIVERS, Table.ALERTS, Table.NOTIFICATIONS}),
 )
 NEWS |= News(classes=frozenset(get_args(AlertCommand)))
+NEWS |= News(
+    classes=frozenset({NodePool, NodeOffer, PoolEvent, PoolNode, PoolPhase, PoolSpec, PoolState}),
+    tables=frozenset({Table.NODE_POOLS}),
+)
+NEWS |= News(classes=frozenset(get_args(PoolCommand)))
 NEWS |= News(
     classes=frozenset({Autoscale, Metric, Period, Target, Scaling, Step, StepReason, StepReplicas}),
     attributes={ServiceSpec: frozenset({"autoscale"})},

@@ -1,0 +1,1 @@
+"""`meshswarm node autoscale`, and the providers that come with meshswarm."""

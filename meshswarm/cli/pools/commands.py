@@ -1,0 +1,184 @@
+"""`meshswarm node autoscale`: declare a pool of nodes that follows the load, and show its state."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.options import Options, Output, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.cli.pools.settings import Flags
+    from meshswarm.client import Client
+    from meshswarm.store.outcome import Outcome
+    from meshswarm.store.view import View
+
+Name = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[POOL]", help="The name of the pool. Without it, all pools are listed."
+    ),
+]
+Provider = Annotated[
+    str | None,
+    typer.Option(
+        metavar="'PROGRAM ARGS'",
+        help="The command that adds, removes and lists hosts. It runs on the leader, without a "
+        "shell.",
+    ),
+]
+Min = Annotated[
+    int | None,
+    typer.Option("--min", min=0, metavar="N", help="The fewest nodes.", show_default="0"),
+]
+Max = Annotated[int | None, typer.Option("--max", min=0, metavar="N", help="The most nodes.")]
+Cpus = Annotated[str | None, typer.Option(metavar="N", help="The CPUs of a new node.")]
+Memory = Annotated[
+    str | None, typer.Option(metavar="SIZE", help="The memory of a new node, such as 8G.")
+]
+Platform = Annotated[
+    str | None,
+    typer.Option(metavar="OS/ARCH", help="The platform of a new node.", show_default="linux/amd64"),
+]
+Runtimes = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--runtime",
+        metavar="KIND",
+        help="A new node runs `docker` or `process` tasks. Repeat the option for both.",
+        show_default="docker",
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--label",
+        metavar="NAME=VALUE",
+        help="Give new nodes this label. Repeat the option for more; they replace earlier ones.",
+    ),
+]
+Devices = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--device",
+        metavar="KIND=N",
+        help="A new node has this number of devices, such as gpu=2. Repeat the option for more.",
+    ),
+]
+Idle = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Remove a node once its tasks have fitted on other nodes for this time.",
+        show_default="10m",
+    ),
+]
+JoinTimeout = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Give up a new node that is not ready after this time, and one that is down as long.",
+        show_default="10m",
+    ),
+]
+Remove = Annotated[bool, typer.Option("--rm", help="Delete the pool. It must have no nodes.")]
+KeepNodes = Annotated[
+    bool, typer.Option("--keep-nodes", help="With --rm, keep the pool's nodes as ordinary workers.")
+]
+
+
+def autoscale(
+    ctx: typer.Context,
+    name: Name = None,
+    provider: Provider = None,
+    min_nodes: Min = None,
+    max_nodes: Max = None,
+    cpus: Cpus = None,
+    memory: Memory = None,
+    platform: Platform = None,
+    runtimes: Runtimes = None,
+    labels: Labels = None,
+    devices: Devices = None,
+    idle: Idle = None,
+    join_timeout: JoinTimeout = None,
+    remove: Remove = False,
+    keep_nodes: KeepNodes = False,
+    output: Output = None,
+) -> None:
+    """Let a pool of workers follow the load, or show its state.
+
+    The leader asks the provider for nodes when tasks wait for room, and drains and removes idle
+    nodes. Options that you leave out keep their values. Without options, the command shows the pool
+    and what it waits for. Only admins may use it.
+
+    Example: `meshswarm node autoscale burst --provider /opt/provider --max 5 --cpus 4 --memory 8G`
+    """
+    from meshswarm.cli.pools.settings import Flags
+
+    flags = Flags(
+        provider=provider,
+        min_nodes=min_nodes,
+        max_nodes=max_nodes,
+        cpus=cpus,
+        memory=memory,
+        platform=platform,
+        runtimes=runtimes or None,
+        labels=labels or None,
+        devices=devices or None,
+        idle=idle,
+        join_timeout=join_timeout,
+    )
+    options, changes = options_of(ctx, output), flags != Flags()
+    if keep_nodes and not remove:
+        raise typer.BadParameter("it needs --rm", param_hint="--keep-nodes")
+    if remove and changes:
+        raise typer.BadParameter("it cannot be combined with settings", param_hint="--rm")
+    if not (remove or changes):
+        _show(options, name)
+    elif name is None:
+        raise typer.BadParameter("name the pool that is to change", param_hint="POOL")
+    else:
+        _change(options, name, None if remove else flags, keeps_nodes=keep_nodes)
+
+
+def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: bool) -> None:
+    """Create or change the pool; without flags, delete it."""
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.output import show
+    from meshswarm.cli.pools.settings import spec_of
+    from meshswarm.cli.rows import effects
+    from meshswarm.store.pool_commands import PutPool, RemovePool
+    from meshswarm.store.view import Table
+
+    async def change(client: "Client") -> "Outcome":
+        if flags is None:
+            return await client.propose(RemovePool(name=name, keeps_nodes=keeps_nodes))
+        pool = (await client.read(Table.NODE_POOLS)).node_pools.get(name)
+        spec = spec_of(flags, pool.spec if pool else None)
+        return await client.propose(PutPool(name=name, spec=spec))
+
+    show(options, effects(ask(options, change).effects))
+
+
+def _show(options: Options, name: str | None) -> None:
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.messages import now_ms
+    from meshswarm.cli.output import show
+    from meshswarm.cli.pools import rows
+    from meshswarm.control.pools.steps import TABLES
+    from meshswarm.errors import NotFound
+    from meshswarm.store.lookup import meant
+    from meshswarm.store.view import Table
+
+    async def read(client: "Client") -> "View":
+        await client.read(Table.NODE_POOLS)  # by itself, a hidden table is refused
+        return await client.read(*TABLES)
+
+    view = ask(options, read)
+    at_ms = max(now_ms(), view.clock_ms)
+    if name is None:
+        show(options, rows.pools(view, at_ms))
+    elif name in view.node_pools:
+        rows.show_pool(options, rows.pool_row(view, view.node_pools[name], at_ms))
+    else:
+        hint = meant(name, view.node_pools, "meshswarm node autoscale")
+        raise NotFound(f"there is no pool {name!r}", hint=hint)

@@ -1,0 +1,48 @@
+"""Define the commands about pools of nodes."""
+
+from attrs import field, frozen
+
+from meshswarm.ids import Version
+from meshswarm.model.node_pool import PoolEvent, PoolSpec, PoolState
+
+
+@frozen(kw_only=True)
+class PutPool:
+    """Create a pool or change its settings. Calls that have failed are due again at once."""
+
+    name: str
+    spec: PoolSpec
+
+
+@frozen(kw_only=True)
+class RemovePool:
+    """Delete a pool. Refused while it has nodes, unless `keeps_nodes` makes them ordinary nodes."""
+
+    name: str
+    keeps_nodes: bool = False
+
+
+@frozen(kw_only=True)
+class StepPool:
+    """Write a pool's state, and label, drain or remove the nodes whose phases change.
+
+    Refused if the pool has another version, or if a node that is to go has to stay.
+    """
+
+    name: str
+    version: Version
+    state: PoolState
+    events: tuple[PoolEvent, ...] = ()
+
+
+@frozen(kw_only=True)
+class PutPoolToken:
+    """Create a join token for one worker of a pool. Refused unless that node is being added."""
+
+    name: str
+    node: str
+    token_id: str
+    digest: bytes = field(repr=False)
+
+
+PoolCommand = PutPool | RemovePool | StepPool | PutPoolToken
