@@ -4,7 +4,11 @@ import json
 import shlex
 
 import pytest
+from attrs import evolve
 
+from meshswarm.cli.pools.dev_hosts import DevHosts
+from meshswarm.cli.pools.requests import Request
+from meshswarm.settings import load_settings
 from tests.support.dev import dev_cluster, eventually, is_alive, process_service
 
 pytestmark = pytest.mark.slow
@@ -24,6 +28,13 @@ def test_a_pool_of_dev_nodes_grows_and_shrinks(tmp_path):
         assert "no other node has room for its tasks of t_web" == added["why"]
         assert {"n1", added["name"]} == {task["node"] for task in dev.tasks("t_web")}
         pid = dev.nodes()[added["name"]]["pid"]
+
+        hosts, settings_file = DevHosts(dev.directory), dev.directory / "n1" / "node.toml"
+        cluster = load_settings(settings_file, {}).cluster.id
+        again = Request(cluster=cluster, pool="spare", node=added["name"], token="", runtimes=())
+        hosts.add(again)
+        hosts.remove(evolve(again, node="n1"))
+        assert ([added["name"]], True) == (hosts.names(again), settings_file.exists())
 
         dev.run("service", "scale", "t_web=1")
         eventually(lambda: not dev.rows("node", "autoscale", "spare")["nodes"])

@@ -7,6 +7,7 @@ from meshswarm.errors import Conflict
 from meshswarm.ids import node_id_of
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import Command, PutSecretsKey
 from meshswarm.store.lock_commands import LockCluster
 from meshswarm.store.member_commands import (
@@ -16,6 +17,7 @@ from meshswarm.store.member_commands import (
     PutClientKey,
     PutJoinToken,
 )
+from meshswarm.store.pool_commands import PutPool
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit, node, service, task, view
@@ -75,3 +77,8 @@ def test_only_the_new_manager_may_connect_and_opens_secrets() -> None:
 def test_an_old_key_cannot_begin_anew() -> None:
     with pytest.raises(Conflict, match="a key of the old cluster"):
         after(OLD, BeginAnew(manager=new("n9")))
+
+
+def test_pools_stay_behind_with_their_hosts() -> None:
+    pooled = after(OLD, PutPool(name="p", spec=PoolSpec(provider=("x",), max_nodes=1)))
+    assert not after(pooled, BeginAnew(manager=FIRST)).node_pools
