@@ -79,7 +79,8 @@ class Forwarder:
 
     async def _opened(self, name: str, stack: AsyncExitStack) -> tuple[Link, AsyncIterator[Chunk]]:
         """Open a tunnel, to the manager of the last one if it still answers."""
-        tries = Attempts(self._links, PATIENCE)
+        # A lost manager would use up most of the time for which a page waits for its stream.
+        tries = Attempts(sorted(self._links, key=lambda one: not one.is_up), PATIENCE)
         while (link := await tries.next()) is not None:
             try:
                 async with AsyncExitStack() as attempt, asyncio.timeout(TRY_S):

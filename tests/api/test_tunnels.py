@@ -18,6 +18,7 @@ from meshswarm.cli.http_forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied
 from meshswarm.mesh import keys
+from meshswarm.mesh.links import Link
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
 from meshswarm.store.member_commands import PutClientKey
@@ -86,6 +87,21 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
             await credential_calls.end(client, client.member_id, [credential_calls.id_of(link)])
             await third.read()
             assert 401 == (await http.get("/ui/echo")).status_code
+
+
+async def test_a_manager_without_a_connection_is_tried_last(tmp_path, monkeypatch):
+    told: list[str] = []
+    async with (
+        managers(tmp_path) as cluster,
+        serving(cluster.members[0]),
+        serving(cluster.members[1]),
+        viewer_of(cluster) as client,
+        forwarded(client, told) as http,
+    ):
+        monkeypatch.setattr(Link, "is_up", property(lambda link: link.peer.name == "n2"))
+        assert 200 == (await http.get("/healthz")).status_code
+        monkeypatch.undo()
+    assert ["the dashboard comes from n2"] == told
 
 
 async def test_only_admins_change_the_credentials_of_others(tmp_path):

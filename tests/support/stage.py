@@ -26,6 +26,7 @@ class Stage:
 
     def __init__(self, manager: Manager, backend: Backend) -> None:
         self.manager, self.backend, self.feed = manager, backend, backend.feed
+        self.settings = backend.settings
         self.view, self.quorum, self.usage = View(), LED, Usage()
         self.written: list[str] = []
         """The lines that each task has written."""

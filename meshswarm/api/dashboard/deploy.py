@@ -1,7 +1,7 @@
 """The page "Deploy": `meshswarm plan` for a pasted Compose file, then `meshswarm deploy`."""
 
 import re
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,6 +14,7 @@ from meshswarm.api.access import caller_of
 from meshswarm.api.dashboard import chart
 from meshswarm.api.dashboard.buttons import command
 from meshswarm.api.dashboard.children import DEPLOY, PLAN, run_child
+from meshswarm.api.dashboard.models.words import counted
 from meshswarm.api.dashboard.posts import Push, Pushing, fields_of
 from meshswarm.api.dashboard.rendering import page, render, with_error_page
 from meshswarm.api.dashboard.stream import pieces_event
@@ -26,6 +27,8 @@ DEPLOYING = Need(AccessRole.DEPLOY, "deploying")
 
 MAX_FORM_BYTES = 256 << 10
 """The size of the file with its variables, as a browser encodes them."""
+
+ACTIONS = ("create", "change", "remove")
 
 MAX_ROWS = 200
 MAX_NOTES = 20
@@ -95,16 +98,24 @@ def _check_stack(caller: Peer, stack: str) -> None:
         raise Denied(f"{caller.name} may only change {chart.joined(own)}, not stack {stack}")
 
 
+def _changes(rows: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return parts such as `creates 2 services`. A noun is left out where it would repeat."""
+    counts = Counter((row["is_job"], row["action"]) for row in rows)
+    parts = []
+    for is_job, noun in ((False, "service"), (True, "job")):
+        some = [(action, counts[is_job, action]) for action in ACTIONS if counts[is_job, action]]
+        parts += [f"{action}s {counted(number, noun)}" for action, number in some[:1]]
+        parts += [f"{action}s {number}" for action, number in some[1:]]
+    return parts
+
+
 def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
     """Return the plan's sentence, button, rows and chart."""
     services, forecast = plan["services"], plan["forecast"]
     names = {
-        action: [one["name"] for one in services if one["action"] == action]
-        for action in ("create", "change", "remove")
+        action: [one["name"] for one in services if one["action"] == action] for action in ACTIONS
     }
-    parts = [f"{action}s {len(some)}" for action, some in names.items() if some]
-    if parts:
-        parts[0] += " service" if parts[0].endswith(" 1") else " services"
+    parts = _changes(services)
     harm = chart.harm(forecast) if forecast else ""
     served = {row["service"] for row in forecast["rows"] if row["served"]} if forecast else set()
     steady = [name for name in names["change"] if name in served]

@@ -107,8 +107,12 @@ class Dashboard:
             )
 
     async def events(self, subject: Subject) -> AsyncGenerator[bytes, None]:
-        """Yield the page, then its changes and heartbeats. A slow browser skips drawings."""
+        """Yield the manager's name, the page, then its changes and heartbeats.
+
+        The stream may come from another manager than the page. A slow browser skips drawings.
+        """
         with self._watching(subject) as (channel, changed):
+            yield event("manager", self._backend.settings.node.name)
             sent = 0
             while True:
                 changed.clear()

@@ -2,6 +2,7 @@
 
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.control.volumes import is_lost, volumes_for
+from meshswarm.model.job import Job
 from meshswarm.model.service import Service
 from meshswarm.store.view import View
 from meshswarm.store.volume_rows import owner_of, places_of
@@ -16,11 +17,21 @@ def job_buttons(view: View, service: Service) -> list[Button]:
     labels = {} if run.phase.is_over else {"job-cancel": "Cancel the job"}
     if run.phase.is_over and job.spec.is_manual:
         labels["job-run"] = "Run again"
+    return _with_schedule(job, labels)
+
+
+def idle_job_buttons(job: Job) -> list[Button]:
+    """Return the buttons for a job that has no run to show."""
+    return _with_schedule(job, {"job-run": "Run now"} if job.spec.is_manual else {})
+
+
+def _with_schedule(job: Job, labels: dict[str, str]) -> list[Button]:
+    """Return the buttons with these verbs and labels, then the one for the job's schedule."""
     if job.is_paused:
         labels["job-resume"] = "Resume its schedule"
     elif job.spec.schedule:
         labels["job-pause"] = "Pause its schedule"
-    fields, stack = {"job": job.spec.name}, service.spec.stack
+    fields, stack = {"job": job.spec.name}, job.spec.stack
     return [
         Button(verb=verb, label=text, fields=fields, stack=stack) for verb, text in labels.items()
     ]

@@ -32,11 +32,13 @@ def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]
     services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
     changed = {one.name for one in made.services}
     rows = [row for row in slot_rows(foreseen) if row.service in changed] if foreseen else []
+    specs = (*loaded.spec.jobs, *(job.spec for job in states.before.jobs.values()))
+    jobs = {job.name for job in specs} - {service.name for service in loaded.spec.services}
     yield (
         "plan",
         {
             "stack": made.stack,
-            "services": [_row(one, states.before) for one in services],
+            "services": [_row(one, states.before, one.name in jobs) for one in services],
             "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
         },
     )
@@ -63,7 +65,7 @@ def _loaded(order: dict[str, Any]) -> Loaded:
     return load_pasted(order["file"].encode(), order["variables"].encode(), order["name"] or None)
 
 
-def _row(planned: PlannedService, before: View) -> dict[str, object]:
+def _row(planned: PlannedService, before: View, is_job: bool) -> dict[str, object]:
     """Return what happens to the service in words, and the nodes of its tasks."""
     present = before.service_named(planned.name)
     live = [task for task in before.tasks_of(present.id) if task.is_live] if present else []
@@ -79,7 +81,8 @@ def _row(planned: PlannedService, before: View) -> dict[str, object]:
     return {
         "name": planned.name,
         "action": planned.action,
-        "what": "; ".join(what),
+        "is_job": is_job,
+        "what": "; ".join(["a job", *what] if is_job else what),
         "nodes": sorted({*placed, *filter(None, (node_name(before, one.node_id) for one in live))}),
         "waits": [[task.slot, task.message] for task in planned.tasks if not task.node][:1],
     }

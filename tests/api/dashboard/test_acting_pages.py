@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from meshswarm.api.dashboard import packages
+from meshswarm.api.dashboard import packages, what_if
+from meshswarm.errors import Unavailable
+from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.commands import PutService
+from meshswarm.store.commands import PutService, RegisterNode
 from meshswarm.store.volume_commands import HoldVolumes
 from tests.support.browser import PHONE, Forwarder, browsing
 from tests.support.builders import service_spec
@@ -72,6 +74,33 @@ async def test_what_if_draws_the_forecast_and_follows_the_question(dev, chromium
         assert page.url.endswith("?drain=n3")
         await page.set_viewport_size(PHONE)
         assert PHONE["width"] == await page.evaluate("document.documentElement.scrollWidth")
+
+
+async def test_what_if_says_why_it_has_no_forecast(tmp_path, chromium, monkeypatch):
+    async def refuse(*_: object) -> None:
+        raise Unavailable("<b>too many</b> forecasts run", hint="ask again")
+
+    monkeypatch.setattr(what_if, "run_child", refuse)
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(manager := cluster.members[0]) as backend,
+        Forwarder(backend.settings.http_socket).listening() as port,
+        browsing(chromium, port.address) as page,
+    ):
+        facts = {"address": "", "incarnation": 1, "labels": {}, "description": NodeDescription()}
+        me = next(one for one in backend.view.members.values() if one.name == "n1")
+        await manager.propose(
+            RegisterNode(node_id=me.id, name="n1", role=NodeRole.MANAGER, **facts)
+        )
+        await page.goto("/ui/what-if")
+        answer = page.locator("#answer")
+        await expect(answer).to_have_text(
+            "There is no forecast: <b>too many</b> forecasts run. ask again"
+        )
+        await expect(page.locator("#others li > :last-child")).to_have_text(["not computed"])
+        port.cut()
+        await page.get_by_label("Event").select_option("is drained")
+        await expect(answer).to_have_text(re.compile("There is no forecast: .*manager"))
 
 
 async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium):
@@ -155,11 +184,27 @@ def rows_named(dev, name: str) -> list[dict]:
     return [row for row in dev.rows("service", "ls") if row["name"] == name]
 
 
+AS_DRAGGED_FILE = """text => {
+    const dragged = new DataTransfer();
+    dragged.items.add(new File([text], "compose.yml"));
+    return dragged;
+}"""
+
+
 async def test_the_buttons_of_jobs_and_hosts_run_their_commands(dev, chromium):
     job = service("tidy").partition("    deploy")[0]
-    dev.deploy(f"jobs:\n{job}    triggers: {{schedule: ['0 0 1 1 *']}}\n", name="j")
-    dev.run("job", "run", "j_tidy", "--detach")
+    text = f"name: j\njobs:\n{job}    triggers: {{schedule: ['0 0 1 1 *']}}\n"
     async with browsing(chromium, socket_of(dev)) as page:
+        await page.goto("/ui/deploy")
+        dropped = await page.evaluate_handle(AS_DRAGGED_FILE, text)
+        await page.dispatch_event("#file", "drop", {"dataTransfer": dropped})
+        await expect(page.locator("#answer h1")).to_have_text("This creates 1 job.")
+        await page.click("#go")
+        await expect(page.locator("#answer h1")).to_have_text("j is deployed.")
+        await page.get_by_role("link", name="See its services").click()
+        await expect(page.locator("#jobs")).to_contain_text("Has not run yet; scheduled: 0 0 1 1 *")
+        await press(page, "Run now", "j_tidy runs.")
+        await expect(page.locator("#jobs")).to_have_count(0)
         await page.goto("/ui/services/j_tidy-1")
         await press(page, "Pause its schedule", "The schedule of j_tidy is paused.")
         await press(page, "Resume its schedule", "The schedule of j_tidy goes on.")

@@ -80,9 +80,12 @@ async def test_a_page_that_hears_nothing_says_so_and_goes_on_by_itself(tmp_path,
         if folder := os.environ.get("SCREENSHOTS"):
             await page.screenshot(path=Path(folder, "not-connected.png"))
         stage.show(calm(now_ms()))
+        # As if the page had come from a manager that is lost since.
+        await page.eval_on_selector("footer [data-manager]", "name => name.textContent = 'lost'")
         port.cut(False)
         await page.clock.run_for(6_000)
         await expect(page.get_by_role("heading", level=1)).to_contain_text("All is well.")
+        await expect(page.locator("footer")).to_contain_text("served by n1")
 
 
 async def test_roles_see_their_buttons_and_users_text_stays_text(tmp_path, chromium):

@@ -11,13 +11,14 @@ from meshswarm.api.dashboard.models.overview import Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage, curve, with_round
-from meshswarm.model.job import Run, RunPhase
+from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
+from tests.support.jobs import job_spec
 from tests.support.shop import Shop
 
 
@@ -120,6 +121,31 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
     command = "meshswarm service resume web"
     assert ("changing", "Revision 2", "paused after 0 of 2", command) == row(home)
+
+
+def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():
+    home = empty()
+    home.rows["a"] = Job(id="a", spec=job_spec("s_new", schedule=None), fired_until_ms=0)
+    timed = job_spec("s_timed", is_manual=False)
+    home.rows["b"] = Job(id="b", spec=timed, fired_until_ms=0, runs=4, is_paused=True)
+
+    def jobs(**chosen):
+        rows = overview(scene(home), Filter(**chosen)).jobs
+        return [(one.detail, *(button.command for button in one.buttons)) for one in rows]
+
+    new = ("Has not run yet", "meshswarm job run s_new")
+    paused = "Its last run is not kept; paused: `*/10 * * * *` in UTC"
+    assert [new, (paused, "meshswarm job resume s_timed")] == jobs()
+    assert ([new], [], []) == (jobs(q="NEW"), jobs(stack="other"), jobs(show="down"))
+    assert ["All is well. 2 jobs wait for a run."] == says(home)
+
+
+def test_a_reason_does_not_say_twice_that_the_host_is_down():
+    home, web = with_web("", mode=Mode.GLOBAL, replicas=1)
+    home.task(web, 0, "attic")
+    home.nodes["attic"] = evolve(home.nodes["attic"], state=NodeState.DOWN, message="it is silent")
+    detail = "it is silent; it goes on there when the node returns"
+    assert ("attic is down", detail) == row(home)[1:3]
 
 
 def test_a_job_is_quiet_unless_its_run_has_failed():

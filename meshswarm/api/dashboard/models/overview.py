@@ -15,6 +15,7 @@ from meshswarm.api.dashboard.models.hosts import (
     host_list,
     hosts_of,
 )
+from meshswarm.api.dashboard.models.idle_jobs import IdleJob, idle_jobs, row_of
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.survey import Scene, Survey
 from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
@@ -62,10 +63,14 @@ class Filter:
 
     def admits(self, state: ServiceState) -> bool:
         """Return whether the service has the stack and the text. `show` is left to the caller."""
-        if self.stack and self.stack != (state.service.spec.stack or NO_STACK):
+        return self.matches(state.service.spec.stack, state.name, state.image, *state.hosts)
+
+    def matches(self, stack: str | None, *words: str) -> bool:
+        """Return whether the stack is the chosen one, and one of the words contains the text."""
+        if self.stack and self.stack != (stack or NO_STACK):
             return False
         text = self.q.strip().lower()
-        return not text or any(text in it.lower() for it in (state.name, state.image, *state.hosts))
+        return not text or any(text in it.lower() for it in words)
 
     def address(self, **changes: str | int) -> str:
         """Return the address of the first page of this filter, with some values changed."""
@@ -88,6 +93,9 @@ class Overview:
     """The number of rows on later pages."""
     stacks: Sequence[tuple[str, int]]
     """The number of quiet services in each stack, if `rows` leaves them out."""
+    jobs: Sequence[IdleJob]
+    """The jobs without a run among the services."""
+    more_jobs: int
     hosts: HostList
     use: Sequence[Curve]
     memory: Sequence[float]
@@ -112,6 +120,8 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         if row.button and row.condition.tone is not Tone.MOVE:
             rows[number] = evolve(row, button=evolve(row.button, is_advised=True))
             break
+    jobs = idle_jobs(survey) if chosen.page == 1 and not chosen.show else []
+    jobs = [job for job in jobs if chosen.matches(job.spec.stack, job.spec.name)]
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
         says=about_quorum(scene.quorum) or answer(scene, hosts),
@@ -121,6 +131,8 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         rows=rows,
         more=more,
         stacks=sorted(stacks.items()),
+        jobs=[row_of(job) for job in jobs[:MANY]],
+        more_jobs=max(0, len(jobs) - MANY),
         hosts=host_list(hosts),
         use=_use(scene.usage),
         memory=memory[:: 1 + (len(memory) - 1) // MAX_BARS] if len(memory) > MAX_IN_RAIL else (),
@@ -159,6 +171,9 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     if not survey.listed and not survey.view.jobs:
         ready = counted(len(hosts), "host is", "hosts are")
         return [Sentence(Tone.OK, ("Nothing runs here yet.",), f"{ready} ready.")]
+    if not survey.listed:
+        waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
+        return [Sentence(Tone.OK, ("All is well.",), f"{waits} for a run.")]
     changing = [state for state in survey.listed if state.condition is Condition.CHANGING]
     if waiting := [state for state in changing if not state.serving and state.desired]:
         names = listed([service_link(state.name) for state in waiting])

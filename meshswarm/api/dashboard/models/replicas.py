@@ -1,5 +1,7 @@
 """Judge one replica: whether it serves, waits or is in trouble, and why, in the words of `why`."""
 
+import re
+
 from attrs import frozen
 
 from meshswarm.api.dashboard.models.words import Tone
@@ -131,11 +133,16 @@ def _of_its_own(slot: Slot, reason: Reason, since_ms: int) -> tuple[Tone, Reason
     return Tone.WARN, reason, TROUBLES.get(reason, "Failed"), since_ms
 
 
+_SILENT_NODE = re.compile(r"^its node is (?:down|suspect): ")
+"""The cause already names the host and its state."""
+
+
 def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> str:
     """Return what `why` says of the replica. This may look at every node."""
     slot = replica.slot
     now = reason_of(view, service, slot, now_ms)[1]
     now = now.removeprefix("no suitable node: ").removeprefix(f"{_NO_TASK}: ")  # as the cause says
+    now = _SILENT_NODE.sub("", now)
     failed = last_failure(slot) if failures(slot) else None
     before = failed.status.message if failed and failed.status.reason is replica.reason else ""
     return "; ".join(text for text in (before if before not in now else "", now) if text)

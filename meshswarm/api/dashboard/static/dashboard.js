@@ -47,6 +47,9 @@ function listen() {
     showConnection();
   });
   on("pieces", putPieces);
+  on("manager", (name) => {
+    for (const place of document.querySelectorAll("[data-manager]")) place.textContent = name;
+  });
   on("beat", (now) => { clockOffset = now - Date.now(); });
   source.onerror = async ({ target }) => {
     if (target.readyState !== EventSource.CLOSED) return;
