@@ -36,4 +36,6 @@ def _is_busy(words: list[str], oldest_ms: int) -> bool:
     has_unsent = words[2] != "0"
     # Within one tick of the kernel's clock the order is unknown, so the request counts as later.
     is_unanswered = received_ms < sent_ms or received_ms == sent_ms < oldest_ms
-    return has_unsent or sent_ms < QUIET_MS or is_unanswered
+    totals = set(re.findall(r"\bbytes_(received|acked|sent):", " ".join(words)))
+    is_first = totals == {"received"}  # the task has never sent anything, so the order is known
+    return has_unsent or sent_ms < QUIET_MS or is_unanswered or is_first

@@ -15,6 +15,8 @@ LISTENS = "LISTEN 0 512 *:80 *:* cubic cwnd:10\n"
         ("ESTAB 0 99 [::1]:80 [::1]:5 lastsnd:1900 lastrcv:2000", 1),  # a slow reader
         ("ESTAB 0 0 10.0.0.1:80 10.0.0.2:5 lastsnd:2000 lastrcv:2000", 1),  # cannot be told
         ("ESTAB 0 0 10.0.0.1:80 10.0.0.2:5 lastsnd:20000 lastrcv:20000", 0),
+        ("ESTAB 0 0 [::1]:80 [::1]:5 bytes_received:9 lastsnd:20000 lastrcv:20000", 1),  # the first
+        ("ESTAB 0 0 *:80 *:5 bytes_acked:7 bytes_received:9 lastsnd:20000 lastrcv:20000", 0),
         ("ESTAB 0 0 10.0.0.1:80 10.0.0.2:5 lastsnd:1900 lastrcv:2000", 0),  # answered
         ("ESTAB 0 0 10.0.0.1:5 10.0.0.2:80", 0),  # the task is the client
         ("TIME-WAIT 0 0 10.0.0.1:80 10.0.0.2:5", 0),
