@@ -70,7 +70,7 @@ ATTRIBUTES: Rows = (
             yes("cpu", _PERCENT, "Percent of the reservation, else the limit, else one core: 70%"),
             yes("memory", _PERCENT, "Percent of the reservation, else the limit: 80%"),
             yes("requests_per_s", _AMOUNT, "Requests a second through the HTTP entry"),
-            yes("connections", _AMOUNT, "Open connections through the HTTP entry"),
+            yes("connections", _AMOUNT, "Requests under way through the HTTP entry"),
             yes("latency_p95", _time, "The time within which 95% of requests are answered"),
             yes("command", section, "An amount of work that a program prints"),
             yes("command.run", value_types.command, "The program; it runs inside one replica"),

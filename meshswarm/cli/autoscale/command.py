@@ -31,7 +31,7 @@ def autoscale(
         str | None, _option("N", "Aim at N requests a second for each replica.")
     ] = None,
     connections: Annotated[
-        str | None, _option("N", "Aim at N open connections for each replica.")
+        str | None, _option("N", "Aim at N requests under way for each replica.")
     ] = None,
     latency_p95: Annotated[
         str | None, _option("DURATION", "Aim to answer 95% of the requests within this time.")
@@ -136,16 +136,21 @@ async def _change(
     from meshswarm.cli.messages import say
     from meshswarm.cli.output import show
     from meshswarm.cli.rows import effects
+    from meshswarm.entry.traffic import unmeasured
+    from meshswarm.model.entry import ENTRY
     from meshswarm.store.commands import PutService
     from meshswarm.store.view import Table
 
-    service = (await client.read(Table.SERVICES)).find_service(name)
+    view = await client.read(Table.SERVICES)
+    service = view.find_service(name)
     spec = evolve(service.spec, autoscale=None)
     if fields or targets:
         setting = _changed(service.spec.autoscale, fields, targets)
         spec = evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
     outcome = await client.propose(PutService(spec=spec, version=service.version))
     show(options, effects(outcome.effects))
+    for why in unmeasured(spec, has_entry=ENTRY in view.service_ids):
+        say(f"warning: {spec.name}: {why}")
     if spec.stack is not None and spec != service.spec:
         say(f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`")
 
