@@ -55,6 +55,8 @@ TYPO = "middlewares.m.redirectschema.scheme=https"
 
 
 class Echo(BaseHTTPRequestHandler):
+    wbufsize = -1  # on a busy host, Go's proxy may cut an answer in parts (golang/go#40747)
+
     def do_GET(self) -> None:
         self.send_response(200)
         self.end_headers()
@@ -62,9 +64,11 @@ class Echo(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         size = len(self.rfile.read(int(self.headers["Content-Length"])))
+        body = json.dumps({"path": self.path, "size": size, **self.headers}).encode()
         self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(json.dumps({"path": self.path, "size": size, **self.headers}).encode())
+        self.wfile.write(body)
 
 
 class Proxy:

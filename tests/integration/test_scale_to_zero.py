@@ -19,9 +19,11 @@ SERVER = """
 import http.server, os, time
 time.sleep(0.5)  # it runs for a while before it listens
 class Size(http.server.BaseHTTPRequestHandler):
+    wbufsize = -1  # on a busy host, Go's proxy may cut an answer in parts (golang/go#40747)
     def do_POST(self):
         size = len(self.rfile.read(int(self.headers["Content-Length"])))
         self.send_response(200)
+        self.send_header("Content-Length", len(str(size)))
         self.end_headers()
         self.wfile.write(str(size).encode())
 http.server.ThreadingHTTPServer.request_queue_size = 100
