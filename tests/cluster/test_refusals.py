@@ -15,6 +15,7 @@ from meshswarm.cli.old_state import OldState
 from meshswarm.client import Client, connected
 from meshswarm.cluster import wire
 from meshswarm.cluster.agent_sessions import HEARD, REMOVAL
+from meshswarm.cluster.autoscale.autoscaler import Autoscaler
 from meshswarm.cluster.client_needs import NEEDS
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError
 from meshswarm.join_token import JoinToken
@@ -161,6 +162,9 @@ async def is_denied(link: Link, method: str, body: object = None, *, streams: bo
 
 async def test_each_role_may_use_the_calls_and_streams_of_the_table(tmp_path: Path) -> None:
     async with undisturbed(tmp_path) as (_, leader):
+        assert leader.seat is not None
+        assert leader.endpoint is not None
+        Autoscaler(leader.seat, leader.endpoint, [])  # as `node` does; it registers a call
         verbs = verbs_of(leader, lambda roles: PeerRole.CLIENT in roles)
         assert NEEDS.keys() - {"unlock"} == {name for name, _ in verbs}, "a locked one unlocks"
         refused = 0
