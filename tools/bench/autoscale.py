@@ -1,6 +1,6 @@
 """How well replicas follow a load that jumps to ten times its size, beside fixed replicas.
 
-    python3 tools/run.py bench autoscale [--seconds 40] [--only CASE]
+    python3 tools/run.py bench autoscale [--seconds 35] [--only CASE]
 
 A replica serves one request at a time: it computes for 4 ms and waits for 46 ms, as for a database.
 So each replica adds 20 requests a second, even on a machine with few cores. Requests are sent on
@@ -158,7 +158,7 @@ def measure(lab: Lab, case: str, high_s: float) -> dict[str, object]:
 def main() -> None:
     """Measure each case on one cluster and print its figures."""
     parser = argparse.ArgumentParser(prog="bench autoscale", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=40.0, help="how long the high load lasts")
+    parser.add_argument("--seconds", type=float, default=35.0, help="how long the high load lasts")
     parser.add_argument("--only", choices=sorted(CASES))
     wanted = parser.parse_args()
     with cluster() as lab:
