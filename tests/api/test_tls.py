@@ -4,7 +4,7 @@ import asyncio
 import json
 import socket
 import ssl
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -184,7 +184,8 @@ async def test_slow_callers_are_cut_off(tmp_path, monkeypatch):
         assert b"HTTP/1.1 408 " in await answer_to(address, HEALTH + HEALTH[:-2])
         monkeypatch.setattr(tcp_port, "HANDSHAKE_S", 0.1)
         assert b"" == await answer_to(address, b"")
-        await answer_to(address, tcp_port.TLS_HANDSHAKE)
+        with suppress(ConnectionResetError):  # on a busy machine, the server has not read it yet
+            assert b"" == await answer_to(address, tcp_port.TLS_HANDSHAKE)
 
 
 @pytest.mark.parametrize(("limit", "code"), [("MAX_CONNECTIONS", 503), ("MAX_FROM_ONE_HOST", 429)])
