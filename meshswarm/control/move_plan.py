@@ -19,7 +19,7 @@ from meshswarm.store.volume_rows import names_on, places_of, refuse_slot, slot_o
 
 @frozen(kw_only=True)
 class MovePlan:
-    """What leaves the source together."""
+    """The volumes and slots that leave the source together."""
 
     names: tuple[str, ...]
     services: tuple[str, ...]

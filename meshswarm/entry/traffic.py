@@ -31,7 +31,7 @@ WINDOW_S = 10.0
 
 @frozen(kw_only=True)
 class Counts:
-    """What one Traefik has counted for one service since it started."""
+    """The counters of one Traefik for one service, since it started."""
 
     requests: float = 0.0
     """Requests that reached a task."""
@@ -73,7 +73,7 @@ Series = Sequence[tuple[float, Counts]]
 
 @frozen(kw_only=True)
 class Tally:
-    """What the leader remembers about the requests of one service."""
+    """The leader's memory of the requests of one service."""
 
     series: Mapping[str, Mapping[str, Series]] = Factory(dict)
     """By the name of the node, and by that of its Traefik."""

@@ -26,7 +26,7 @@ _TIME = and_(gt(0.0), le(float(MAX_WAIT_S)))
 
 
 class Metric(Enum):
-    """What a target is about."""
+    """The quantity that a target limits."""
 
     CPU = "cpu"
     MEMORY = "memory"
@@ -144,7 +144,7 @@ class Reading:
 
 @frozen(kw_only=True)
 class Measures:
-    """What is known about the load of one service."""
+    """The known load of one service."""
 
     readings: Mapping[Metric, Reading] = Factory(dict)
     waiting: int = 0

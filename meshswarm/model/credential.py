@@ -18,7 +18,7 @@ SESSION_MS = 12 * 3_600_000
 
 
 class CredentialKind(Enum):
-    """What a caller presents."""
+    """The kind of proof that a caller presents."""
 
     TOKEN = "token"
     CERTIFICATE = "certificate"

@@ -26,7 +26,7 @@ class ShownToken:
 
 @frozen(kw_only=True)
 class DockerSwarm:
-    """What clients of Docker's API have set. A cluster without this row is an active swarm."""
+    """The settings from Docker's API. A cluster without this row is an active swarm."""
 
     name: str = SWARM
     has_left: bool = False

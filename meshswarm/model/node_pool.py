@@ -24,7 +24,7 @@ MAX_TEXT = 400
 
 @frozen(kw_only=True)
 class NodeOffer:
-    """What a new node of a pool has for tasks, as the admin declares it."""
+    """The resources that a new node of a pool has for tasks, as the admin declares them."""
 
     resources: Resources = Resources()
     devices: tuple[DeviceOffer, ...] = ()

@@ -37,7 +37,7 @@ _HOST = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}|\[[0-9a-f:]{2,39}\])(:[0-9]{1,5}
 
 @frozen(kw_only=True)
 class Credentials:
-    """What opens a registry: a user's name and password, or an identity token."""
+    """The credentials for a registry: a user's name and password, or an identity token."""
 
     username: str = ""
     password: str = field(default="", repr=False)

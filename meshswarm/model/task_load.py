@@ -31,7 +31,7 @@ class UsageRequest:
 
 @frozen(kw_only=True)
 class Usage:
-    """What one task uses at an instant."""
+    """The resources that one task uses at an instant."""
 
     at_ns: int
     """The node's monotonic clock."""

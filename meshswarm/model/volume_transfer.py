@@ -11,7 +11,7 @@ WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 
 
 class TransferKind(Enum):
-    """What happens to the volumes."""
+    """The kind of a transfer of volumes."""
 
     MOVE = "move"
     RESTORE = "restore"

@@ -1,4 +1,4 @@
-"""What the command line and the dashboard both tell of a cluster: events, names and amounts. Pure.
+"""Events, names and amounts in words, for the command line and the dashboard. Pure.
 
 Tables, colours and pages are left to them.
 """

@@ -60,7 +60,7 @@ class Question:
     policy: LivenessPolicy = LivenessPolicy()
     assumed: Assumptions = Assumptions()
     load: Load | None = None
-    """What autoscaled services follow; None: they keep their replicas."""
+    """The load that autoscaled services follow. With None, they keep their replicas."""
 
 
 @frozen(kw_only=True)

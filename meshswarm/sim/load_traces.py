@@ -28,7 +28,7 @@ LOOK_S = 2
 
 @frozen(kw_only=True)
 class Plant:
-    """What is assumed of the service, whichever rule scales it."""
+    """The assumptions about the service, whichever rule scales it."""
 
     metric: Metric = Metric.CPU
     """CPU, which shows no load beyond 100%, or REQUESTS, of which a replica serves 100 a second."""

@@ -43,7 +43,7 @@ class Download:
         self.has_client = False
         """Whether a client offers to upload blobs."""
         self.source = ""
-        """Who sent the last bytes."""
+        """The name of the source that sent the last bytes."""
         self.received_bytes = 0
         self._unreachable: set[str] = set()
 

@@ -22,7 +22,7 @@ class Button:
     is_advised: bool = False
     """Whether this is the one step that helps."""
     question: str = ""
-    """What the page asks before it posts, in place of the verb's own question."""
+    """The question before the button posts, in place of the verb's own."""
     number: str = ""
     """The field whose number the user may change beside the question."""
 
@@ -33,7 +33,7 @@ class Button:
 
     @property
     def asks(self) -> str:
-        """What the page asks before it posts; empty to post at once."""
+        """Return the question before the button posts; empty to post at once."""
         return self.question or VERBS[self.verb].question.format_map(self.fields)
 
     def is_for(self, access: Access) -> bool:

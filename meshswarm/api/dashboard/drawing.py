@@ -43,7 +43,7 @@ class Kind(Enum):
 
 @frozen(kw_only=True)
 class Subject:
-    """What a browser looks at. All browsers with the same subject share one drawing."""
+    """The subject of a page. All browsers with the same subject share one drawing."""
 
     kind: Kind
     access: Access

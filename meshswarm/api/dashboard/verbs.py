@@ -24,12 +24,12 @@ class Verb:
 
     command: str
     done: str
-    """What the page says when the cluster has accepted the command."""
+    """The message once the cluster has accepted the command."""
     role: AccessRole = AccessRole.DEPLOY
     waits: bool = True
     """Whether the command has `--detach`. A button never waits, since the page shows progress."""
     question: str = ""
-    """What the page asks first, for a command that stops tasks or gives up data."""
+    """The question before a command that stops tasks or gives up data."""
 
     @property
     def need(self) -> Need:

@@ -25,7 +25,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.settings import AgentSection
 
 USING_THE_ENGINE = Need(AccessRole.ADMIN, "using the engine of a manager's host")
-"""Whoever can start containers is root on the host."""
+"""A caller that can start containers is root on the host."""
 
 MARK = "meshswarm-relayed"
 """The header of each request to an engine. A manager refuses such requests, which ends a loop."""

@@ -59,7 +59,7 @@ def desired_of(view: View, task: Task, *, is_job: bool) -> str:
 
 @frozen
 class _Shared:
-    """What the tasks of one revision have in common."""
+    """The fields that the tasks of one revision have in common."""
 
     text: str
     mode: Mode | None

@@ -34,7 +34,7 @@ _NOT_IN_NAMES = re.compile("[^a-zA-Z0-9_]")
 
 @frozen(kw_only=True)
 class Query:
-    """What Prometheus asks for."""
+    """The kind of targets that Prometheus asks for."""
 
     port: int = 80
     """The port of targets that publish none."""

@@ -26,7 +26,7 @@ LOOK_S = 30.0
 
 @frozen(kw_only=True)
 class Scope:
-    """What to prune, and where."""
+    """The kinds of objects to prune, and the nodes."""
 
     kinds: tuple[ItemKind, ...]
     nodes: Sequence[str] | None

@@ -1,4 +1,4 @@
-"""Who may have a node build an image: clients that may deploy the stack."""
+"""Let only clients that may deploy a stack have a node build its images."""
 
 from meshswarm import codec
 from meshswarm.cluster.node_methods.method import NodeCall, NodeMethod

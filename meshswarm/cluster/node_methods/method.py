@@ -27,7 +27,7 @@ Check = Callable[[View, NodeCall], None]
 
 @frozen(kw_only=True)
 class NodeMethod:
-    """Who may use a method. Managers always may."""
+    """The callers that may use a method. Managers always may."""
 
     need: Need | None = None
     """The role that a client needs; None if clients may not use the method."""

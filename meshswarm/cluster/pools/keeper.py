@@ -40,7 +40,7 @@ Call = asyncio.Task[ProviderAnswer | None]
 
 @define
 class _Work:
-    """What the leader does for one pool."""
+    """The leader's work for one pool."""
 
     calls: dict[str, Call]
     """The calls whose answers are not in the log yet, by node. The key of `list` is empty."""

@@ -19,7 +19,7 @@ MAX_LATENCY_RATIO = 2.0
 
 @frozen(kw_only=True)
 class Need:
-    """What one target asks for."""
+    """The number of replicas that one target asks for, with its measure."""
 
     metric: Metric
     target: float

@@ -18,7 +18,7 @@ MOST_NAMED = 5
 
 
 class Verb(Enum):
-    """What a provider is asked to do."""
+    """The verb with which a provider is called."""
 
     ADD = "add"
     REMOVE = "remove"

@@ -28,7 +28,7 @@ _WIRE = Wire(address="192.0.2.1", pool=DEFAULT_POOL, public_key="A" * 43 + "=")
 
 @frozen(kw_only=True)
 class Demand:
-    """What the tasks without room need from a pool."""
+    """The demand on a pool, from the tasks that have no room."""
 
     tasks: int = 0
     """The tasks that need further nodes, and that such nodes would take."""

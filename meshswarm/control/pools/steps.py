@@ -44,7 +44,7 @@ class Verdict:
     why: str
     """Why the pool does not grow; empty if nothing asks for that."""
     notes: Mapping[str, str]
-    """What each node waits for, or why it stays."""
+    """The reason why each node waits or stays."""
 
 
 def decide_pool(

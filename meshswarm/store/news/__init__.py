@@ -1,1 +1,1 @@
-"""What each release has added to logs and snapshots. `store.versions` uses these lists."""
+"""List the additions of each release to logs and snapshots, for `store.versions`."""

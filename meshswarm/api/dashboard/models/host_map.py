@@ -42,7 +42,7 @@ class Column:
 
 @frozen(kw_only=True)
 class HostMap:
-    """What the page of all hosts shows."""
+    """The content of the page of all hosts."""
 
     says: Sequence[Sentence]
     is_dense: bool

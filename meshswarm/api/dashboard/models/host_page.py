@@ -51,7 +51,7 @@ class TaskRow:
 
 @frozen(kw_only=True)
 class HostPage:
-    """What the page of a host shows."""
+    """The content of a host's page."""
 
     host: Host
     says: Sequence[Sentence]

@@ -81,7 +81,7 @@ class Filter:
 
 @frozen(kw_only=True)
 class Overview:
-    """What the overview shows."""
+    """The content of the overview."""
 
     says: Sequence[Sentence]
     """The answer, then the lines below it."""

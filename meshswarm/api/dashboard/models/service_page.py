@@ -84,7 +84,7 @@ class Fact:
 
 @frozen(kw_only=True)
 class ServicePage:
-    """What the page of a service shows."""
+    """The content of a service's page."""
 
     state: ServiceState
     says: Sequence[Sentence]

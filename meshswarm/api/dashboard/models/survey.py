@@ -55,7 +55,7 @@ class Survey:
 
 @frozen(kw_only=True)
 class Quorum:
-    """What the manager that draws the pages knows of the others."""
+    """The state of the managers, as the one that draws the pages knows it."""
 
     me: str
     leader: str | None

@@ -21,7 +21,7 @@ LEAST_SPAN_MS = 60_000
 
 
 class Sample(NamedTuple):
-    """What was in use at one time."""
+    """The resources that were in use at one time."""
 
     at_ms: int
     cores: float

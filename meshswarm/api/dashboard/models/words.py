@@ -56,7 +56,7 @@ Part = str | Link | Stress | Age
 
 @frozen
 class Sentence:
-    """What matters in `lead`, and what is fine in `rest`."""
+    """A sentence with its important part in `lead`, and its reassuring part in `rest`."""
 
     tone: Tone
     lead: tuple[Part, ...]

@@ -46,7 +46,7 @@ _MODES = {
 
 @frozen
 class Surroundings:
-    """What a posted spec may refer to."""
+    """The objects that a posted spec may refer to."""
 
     view: View
     networks: Mapping[str, SwarmNetwork]
