@@ -20,6 +20,7 @@ from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.autoscale import Measures, Reading
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import PREFERENCE, standing_of
 from meshswarm.store.view import View
@@ -96,7 +97,10 @@ class EntrySource(Source):
         self._tallies = {one.id: self._tallies.get(one.id) or Tally() for one in routed}
         if entry is None or not routed:
             return measures
-        answers = await self._ask_all(_nodes_of(view, [entry]), COUNTS, list(self._tallies))
+        # The entry's task stays on a node that is down. Waiting for its counts would forbid every
+        # step down until the node returns.
+        up = [n for n in _nodes_of(view, [entry]) if view.nodes[n].state is not NodeState.DOWN]
+        answers = await self._ask_all(up, COUNTS, list(self._tallies))
         counts = {view.nodes[key].name: _decoded(one) for key, one in answers.items()}
         now_s = time.monotonic()
         for key, tally in self._tallies.items():
