@@ -89,8 +89,9 @@ class Period:
     def __str__(self) -> str:
         limits = (("min", self.min), ("max", self.max))
         given = ", ".join(f"{name} {value}" for name, value in limits if value is not None)
-        minutes = self.duration_s / 60
-        lasts = f"{minutes:g}m" if minutes % 60 else f"{minutes / 60:g}h"
+        units = (("h", 3_600), ("m", 60))
+        unit, size = next((one for one in units if not self.duration_s % one[1]), ("s", 1))
+        lasts = f"{self.duration_s / size:.10g}{unit}"
         return f"{given} from `{self.cron}` {self.timezone} for {lasts}"
 
 

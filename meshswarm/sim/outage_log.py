@@ -15,6 +15,7 @@ from meshswarm.control.restart import stays_down
 from meshswarm.control.slot_steps import belongs_on
 from meshswarm.control.slots import slots_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.autoscale import StepReason
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Mode, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
@@ -334,8 +335,17 @@ def _service(before: View, after: View, key: ServiceId, at_ms: int) -> Iterator[
             message = "it is created, with a task on every node that fits"
         yield TimelineEvent(at_ms=at_ms, kind="service", service=new.spec.name, message=message)
     elif new is not None and old is not None and new.spec.replicas != old.spec.replicas:
+        if _is_autoscaled(before, after, key):
+            return  # `SimulatedAutoscaler` tells its steps, with their reasons
         message = f"it is scaled from {old.spec.replicas} to {new.spec.replicas}"
         yield TimelineEvent(at_ms=at_ms, kind="service", service=new.spec.name, message=message)
+
+
+def _is_autoscaled(before: View, after: View, key: ServiceId) -> bool:
+    row = after.scalings.get(key)
+    if row is None or not row.steps or row == before.scalings.get(key):
+        return False
+    return row.steps[-1].reason is not StepReason.BY_HAND
 
 
 def _rollout(before: View, after: View, key: ServiceId, at_ms: int) -> Iterator[TimelineEvent]:

@@ -105,6 +105,12 @@ def test_wrong_options_change_nothing(client, options):
     assert client.proposed == []
 
 
+@pytest.mark.parametrize("option", ["--min -1", "--max 0", "--max 99999999"])
+def test_a_number_of_replicas_out_of_range_names_its_option(client, capsys, option):
+    said = run(client, capsys, f"service autoscale shop_web {option}", 3).err
+    assert f"{option.split()[0]} must be from " in said
+
+
 @pytest.mark.parametrize(
     ("replicas", "then_said"),
     [(0, "returns to its minimum of 2"), (5, "lower it after 5 min"), (13, "its maximum of 12")],
@@ -149,6 +155,11 @@ def test_a_simulated_load_says_when_replicas_find_no_node(client, capsys):
         "2 of 8 replicas find no node; the load needs 8",
     ]
     assert client.proposed == []
+
+
+def test_a_simulation_tells_each_change_of_replicas_once(client, capsys):
+    out = run(client, capsys, "simulate --load x4 --scale shop_web=3").out
+    assert (out.count("from 2 to 3"), out.count("from 3 to 8")) == (1, 1)
 
 
 def test_a_file_of_loads_leads_up_and_down(client, capsys, tmp_path):

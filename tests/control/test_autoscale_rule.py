@@ -181,8 +181,10 @@ def test_an_idle_service_stops_and_a_waiting_request_starts_it_at_once():
 
 def test_a_worker_stops_when_its_queue_stays_empty_and_starts_with_work():
     worker = Service(setting(0, command=10), 1)
-    worker.watch(measured(command=0), 298)
+    verdict = worker.watch(measured(command=0), 298)
     assert worker.steps == []
+    assert verdict.waits == "the last replica stops after another 4 s without work (idle_after)"
+    assert Service(setting(0, command=10), 1).watch(measured(command=1), 10).waits == ""
     worker.watch(measured(command=0), 10)
     worker.watch(measured(command=1))
     assert worker.steps == [0, 1]
@@ -205,3 +207,11 @@ def test_a_schedule_alone_raises_and_lowers_the_replicas():
     web.watch(Measures(), 600)
     said = [(step.at_ms - MONDAY_MS, step.message) for step in web.row.steps]
     assert said == [(300_000, "the scheduled minimum is 4"), (900_000, "the minimum is 1")]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "shown"), [(50, "50s"), (100, "100s"), (5_400, "90m"), (36_000, "10h")]
+)
+def test_a_period_shows_its_duration_in_a_whole_unit(seconds, shown):
+    period = Period(cron="0 8 * * *", duration_s=seconds, min=4)
+    assert str(period) == f"min 4 from `0 8 * * *` UTC for {shown}"

@@ -378,6 +378,14 @@ def test_a_failing_remove_is_repeated_and_no_other_node_goes_meanwhile():
     assert {name: Verb.REMOVE} == calls_due(world.pool, world.now_ms + 10_000)
 
 
+def test_a_full_pool_says_that_hosts_count_until_they_are_removed():
+    world = World(min_nodes=1, max_nodes=1)
+    world.look()
+    (name,) = world.names
+    why = world.look(ProviderAnswer(verb=Verb.ADD, node=name, error="no such program")).why
+    assert why.endswith("at its maximum of 1, counting hosts that are not removed yet")
+
+
 def test_a_pool_with_nodes_is_deleted_only_on_request_and_bad_settings_are_refused():
     world = draining()
     for wrong in ({"min_nodes": 4}, {"max_nodes": 201}, {"provider": ()}, {"join_ms": 0}):

@@ -104,10 +104,13 @@ def _changed(
     from attrs import evolve
 
     from meshswarm.errors import Invalid
-    from meshswarm.model.autoscale import Autoscale, Metric, Target
+    from meshswarm.model.autoscale import MAX_SCALED, Autoscale, Metric, Target
 
     if present is None and "max" not in fields:
         raise Invalid("autoscaling needs a largest number of replicas", hint="add --max N")
+    for name, least in (("min", 0), ("max", 1)):
+        if not least <= fields.get(name, least) <= MAX_SCALED:
+            raise Invalid(f"--{name} must be from {least} to {MAX_SCALED}, not {fields[name]}")
     known = {one.metric: one for one in present.targets} if present else {}
     for name, value in targets.items():
         known.pop(Metric(name), None)

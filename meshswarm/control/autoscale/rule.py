@@ -113,10 +113,15 @@ class _Look:
             return self._up()
         if not replicas:
             return self._stay(0)
-        if not low and (idle_ms := self._idle_ms()) >= 1_000 * self._setting.idle_after_s:
+        idle_ms = 0 if low else self._idle_ms()
+        left_ms = 1_000 * self._setting.idle_after_s - idle_ms
+        if not low and left_ms <= 0:
             if self._supply.is_rolling_out:
                 return self._stay(0, "a rollout is under way")
             return self._step(0, 0, StepReason.IDLE, f"idle for {span(idle_ms)}")
+        if replicas == 1 and idle_ms > 0:
+            when = f"after another {span(left_ms)} without work"
+            return self._stay(1, f"the last replica stops {when} (idle_after)")
         return self._down()
 
     def _up(self) -> Verdict:

@@ -174,7 +174,9 @@ def _grow(draft: Draft, demand: Demand) -> str:
         need = f"no room for {_tasks(demand.tasks)} of {named(demand.services)} without {nodes}"
     allowed = min(free, max(missing, min(demand.nodes, free - len(state.unknown))))
     if allowed <= 0:
-        return f"{need}, but the pool is at its maximum of {spec.max_nodes}"
+        leaving = draft.in_phase(PoolPhase.REMOVING)
+        counted = ", counting hosts that are not removed yet" if leaving else ""
+        return f"{need}, but the pool is at its maximum of {spec.max_nodes}{counted}"
     if draft.now_ms < state.not_before_ms:
         return f"{need}; next attempt in {span(state.not_before_ms - draft.now_ms)}"
     if _leftovers(draft) >= MAX_LEFTOVERS:
