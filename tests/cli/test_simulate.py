@@ -173,8 +173,8 @@ def test_faults_of_the_file_come_all_at_once_before_the_cluster_is_asked(
     client.unreachable = Unavailable("nobody is there")
     assert 3 == main(["simulate", "--deploy", str(file)], client.connect)
     said = capsys.readouterr().err
-    assert f"{file}:4" in said
-    assert f"{file}:5" in said
+    assert f"{tmp_path.name}/compose.yml:4" in said  # the path may be shown as a relative one
+    assert f"{tmp_path.name}/compose.yml:5" in said
 
 
 def test_a_cluster_out_of_reach_is_told(

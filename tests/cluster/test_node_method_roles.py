@@ -22,8 +22,8 @@ LOWEST_ROLE = {
     ),
     AccessRole.ADMIN: "image.tidy",
     None: (
-        "backup.keep image.offer image.read load.command load.usage registry.digest "
-        "transfer.describe transfer.send transfer.work"
+        "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
+        "registry.digest transfer.describe transfer.send transfer.work"
     ),
 }
 """The methods by the lowest role that may use them. Those under None are for no client."""
