@@ -207,7 +207,8 @@ async def test_what_is_mounted_is_there(ground: DockerGround, tmp_path: Path) ->
         assert 0 == end.exit.code
         assert (tmp_path / "made" / "x").exists()
         found = ground.client.volumes.get(volume)
-        assert {"test": ground.cluster} == found.attrs["Labels"]
+        for_prune = {"io.meshswarm.cluster": ground.cluster, "io.meshswarm.node": "node-a"}
+        assert {"test": ground.cluster} | for_prune == found.attrs["Labels"]
         assert "size=1m" == found.attrs["Options"]["o"]
         points = ground.client.api.inspect_container(container)["Mounts"]
         (anonymous,) = (p["Name"] for p in points if p["Destination"] == "/anonymous")
