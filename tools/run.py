@@ -48,7 +48,7 @@ SPREAD = ("--dist", "worksteal")
 """Has a test process that is done take tests from the others."""
 
 LEFT_OUT = """\
-left out: slow tests, and those that need root or a container engine. All of them, in 25 minutes:
+left out: slow tests, and those that need root or a container engine. All of them, in 35 minutes:
     sudo python3 tools/run.py test --all"""
 
 LAST_FAILED = ROOT / ".pytest_cache" / "v" / "cache" / "lastfailed"

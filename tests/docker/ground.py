@@ -56,7 +56,7 @@ class DockerGround(Ground):
         return self.target(name)
 
     def volumes(self) -> list[str]:
-        """The names of this cluster's unnamed volumes in the engine."""
+        """The names of the volumes that this cluster has created in the engine."""
         mine = {"label": f"io.meshswarm.cluster={self.cluster}"}
         return sorted(str(each.name) for each in self.client.volumes.list(filters=mine))
 

@@ -213,7 +213,7 @@ async def test_what_is_mounted_is_there(ground: DockerGround, tmp_path: Path) ->
         points = ground.client.api.inspect_container(container)["Mounts"]
         (anonymous,) = (p["Name"] for p in points if p["Destination"] == "/anonymous")
         await runtime.remove(T1)
-        await ground.until(lambda: [] == ground.volumes())
+        await ground.until(lambda: [volume] == ground.volumes())
         names = {v.name for v in ground.client.volumes.list()}
         assert volume in names
         assert anonymous not in names
