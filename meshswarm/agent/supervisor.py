@@ -46,7 +46,6 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.agent.volume_slots import places_of
-from meshswarm.agent.young_objects import YoungObjects
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.loop_turns import Turns
@@ -118,7 +117,6 @@ class Supervisor:
         """The index up to which everything is applied."""
         self._untaken: deque[AssignmentChange] = deque()
         self._news = asyncio.Event()
-        self._young = YoungObjects()
         self._turns = Turns()
         self._disk = calls("agent memory", 1)
         self._attended: dict[TaskId, Attended] = {}
@@ -329,7 +327,6 @@ class Supervisor:
         if task_id not in self._attended and self._group is not None:
             attended = Attended()
             self._attended[task_id] = attended
-            self._young.note_task()
             self._group.create_task(self._look_after(task_id, attended), name=f"task {task_id}")
 
     async def _look_after(self, task_id: TaskId, attended: Attended) -> None:
