@@ -12,6 +12,7 @@ def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
     """Yield the workers that have been down for `after_ms` of log time, by name. 0 means never.
 
     Nodes stay if a task waits for them, or if they have volumes of a present service or job.
+    Nodes of pools stay too: a pool would delete the host of a forgotten node.
     """
     if not after_ms:
         return
@@ -23,6 +24,8 @@ def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
 
 def _is_needed(view: View, node_id: NodeId) -> bool:
     if any(task.is_live for task in view.tasks_on(node_id)):
+        return True
+    if any(one.node_id == node_id for pool in view.node_pools.values() for one in pool.state.nodes):
         return True
     return any(
         held.service in view.service_ids or held.service in view.job_ids

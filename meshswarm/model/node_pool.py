@@ -47,7 +47,9 @@ class PoolSpec:
     idle_ms: int = 600_000
     """How long a node's tasks must fit on other nodes before the node is drained."""
     join_ms: int = 600_000
-    """How long a new node may take to become ready, and how long a node may be down."""
+    """How long a new node may take to become ready."""
+    remove_down_ms: int | None = 86_400_000
+    """How long a node must be down before its host is deleted; None for never."""
 
 
 class PoolPhase(Enum):

@@ -89,11 +89,12 @@ def test_options_that_are_left_out_keep_their_values(capsys):
     assert "a new pool needs --provider, --cpus, --memory" in capsys.readouterr().err
     offer = ("--cpus", "4", "--memory", "8G", "--platform", "linux/aarch64", "--device", "gpu=2")
     assert 0 == autoscale("p", "--provider", "/bin/p 'a b'", "--max", "2", *offer)
+    assert 0 == autoscale("p", "--remove-down", "never")
     assert 0 == autoscale("p", "--idle", "1m")
     capsys.readouterr()
     assert 0 == autoscale("-o", "json")
     (row,) = json.loads(capsys.readouterr().out)
     wanted = {"provider": "/bin/p 'a b'", "max": 2, "idle_s": 60, "platform": "linux/arm64"}
-    assert (wanted | {"devices": {"gpu": 2}}).items() <= row.items()
+    assert (wanted | {"devices": {"gpu": 2}, "remove_down_s": None}).items() <= row.items()
     assert 0 == autoscale("p", "--rm")
     assert 0 != autoscale("p")

@@ -6,131 +6,17 @@ from attrs import evolve
 from meshswarm.control.pools.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.control.pools.steps import DRAIN_MS, decide_pool
 from meshswarm.errors import Conflict, Denied, Invalid
-from meshswarm.model.member import MemberRole
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.model.node_pool import NodeOffer, PoolPhase, PoolSpec
+from meshswarm.model.node_pool import PoolPhase
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind
+from meshswarm.model.service import Mode
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.commands import PutService, RegisterNode, ScaleService, UpdateNode
-from meshswarm.store.member_commands import JoinCluster, NewMember, RemoveMember, SetMemberRole
-from meshswarm.store.pool_commands import PutPool, PutPoolToken, RemovePool, StepPool
-from tests.support.builders import node, service_spec
-from tests.support.model_world import ModelWorld
-
-IDLE_MS, JOIN_MS = 60_000, 120_000
-CPU = Resources(nano_cpus=1_000_000_000)
-OFFER = NodeOffer(
-    resources=Resources(nano_cpus=2_000_000_000, memory_bytes=1 << 30),
-    runtimes=(RuntimeKind.PROCESS,),
-    labels={"pool": "p"},
-)
-
-
-class World(ModelWorld):
-    """A manager and a pool `p`, whose nodes have two CPUs each."""
-
-    def __init__(self, **settings):
-        super().__init__(node("m", cpus=2))
-        self.declare(**settings)
-
-    def declare(self, name="p", **settings):
-        spec = PoolSpec(provider=("x",), max_nodes=3, offer=OFFER, idle_ms=IDLE_MS, join_ms=JOIN_MS)
-        self.do(PutPool(name=name, spec=evolve(spec, **settings)))
-
-    def do(self, command):
-        if error := self.propose(command).error:
-            raise error
-
-    @property
-    def pool(self):
-        return self.view.node_pools["p"]
-
-    @property
-    def phases(self):
-        return [one.phase.value for one in self.pool.state.nodes]
-
-    @property
-    def names(self):
-        return [one.name for one in self.pool.state.nodes]
-
-    def serve(self, replicas, name="web", **fields):
-        fields = {"reservations": CPU, **fields}
-        self.do(PutService(spec=service_spec(name, replicas=replicas, **fields)))
-        self.settle()
-
-    def scale(self, replicas):
-        self.do(ScaleService(service_id=self.view.service_ids["web"], replicas=replicas))
-        self.settle()
-
-    def look(self, *answers, after_ms=0, name="p"):
-        """Take the pool's steps until it rests; return the last verdict."""
-        self.now_ms += after_ms
-        for _ in range(5):
-            verdict = decide_pool(self.view, self.view.node_pools[name], self.now_ms, answers)
-            if verdict.step is None:
-                return verdict
-            self.do(verdict.step)
-            answers = ()
-        raise AssertionError("the pool does not rest")
-
-    def token(self, name, token_id=None):
-        self.do(PutPoolToken(name="p", node=name, token_id=token_id or name, digest=b"d"))
-
-    def join(self, name, token_id=None):
-        row, key = node(name), b"k" * 40
-        new = NewMember(id=row.id, name=name, role=MemberRole.WORKER, public_key=key, address=name)
-        self.do(JoinCluster(token_id=token_id or name, member=new))
-
-    def register(self, name, cpus=2):
-        row = node(name, cpus=cpus)
-        self.do(
-            RegisterNode(
-                node_id=row.id,
-                name=name,
-                role=NodeRole.WORKER,
-                address="",
-                incarnation=1,
-                labels={},
-                description=row.description,
-            )
-        )
-
-    def provide(self, cpus=2):
-        """Answer the due calls as an honest provider, and let the cluster settle."""
-        self.look()
-        due = calls_due(self.pool, self.now_ms)
-        for name in (name for name, verb in due.items() if verb is Verb.ADD):
-            self.token(name)
-            self.join(name)
-            self.register(name, cpus)
-        self.settle()
-        self.look(*(ProviderAnswer(verb=verb, node=name) for name, verb in due.items()))
-        self.settle()
-        return self.look()
-
-    def settle(self):
-        """Settle as far as that is possible with dead nodes."""
-        self.control()
-        while movable := self.movable():
-            for task in movable:
-                self.step(task)
-            self.control()
-        if not self.dead_since:
-            super().settle()
-
-    def listed(self, *names, error=""):
-        before, listed = self.pool.state.nodes, frozenset(names)
-        return ProviderAnswer(verb=Verb.LIST, listed=listed, error=error, before=before)
-
-
-def grown(replicas=4, **fields):
-    world = World()
-    world.serve(replicas, **fields)
-    world.provide()
-    assert not world.view.unplaced
-    return world
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.member_commands import RemoveMember, SetMemberRole
+from meshswarm.store.pool_commands import RemovePool, StepPool
+from tests.support.builders import node
+from tests.support.pool_world import IDLE_MS, JOIN_MS, World, constrained, draining, grown
 
 
 def test_a_pool_adds_the_nodes_that_waiting_tasks_need_and_counts_those_on_their_way():
@@ -151,10 +37,6 @@ def test_a_pool_adds_the_nodes_that_waiting_tasks_need_and_counts_those_on_their
     world.provide()
     assert (["running"] * 3, {}) == (world.phases, dict(world.view.join_tokens))
     assert {"pool": "p"} == world.view.node_named(world.names[0]).labels
-
-
-def constrained(value):
-    return (Constraint(key="node.labels.pool", comparison=Comparison.EQUAL, value=value),)
 
 
 @pytest.mark.parametrize(
@@ -212,17 +94,6 @@ def test_idle_nodes_go_one_at_a_time_after_the_idle_time_and_leave_the_minimum()
     assert (2, 2) == (len(world.view.nodes), sum(t.is_healthy for t in world.view.tasks.values()))
 
 
-def draining(**fields):
-    """A pool whose only node has begun to drain, with one task on it."""
-    world = grown(3, **fields)
-    world.register("big", cpus=1)
-    world.settle()
-    world.look()
-    world.look(after_ms=IDLE_MS)
-    assert ["draining"] == world.phases
-    return world
-
-
 def test_a_drain_keeps_the_budget_and_the_host_goes_only_after_its_tasks():
     world = draining(max_unavailable=0)
     world.control()
@@ -277,16 +148,6 @@ def test_a_manager_stays_and_the_store_refuses_any_step_that_would_remove_a_work
     with pytest.raises(Conflict, match="it is a manager"):
         world.do(step)
     assert "it is a manager" == world.look().notes[one.name]
-
-
-def test_a_dead_node_is_replaced_at_once_and_its_host_is_removed_later():
-    world = grown()
-    world.dead_since[node(world.names[0]).id] = world.now_ms - JOIN_MS
-    world.settle()
-    world.provide()
-    assert ["running", "running"] == world.phases
-    world.look(after_ms=JOIN_MS)
-    assert ["removing", "running"] == world.phases
 
 
 def test_the_host_of_a_node_that_a_user_removed_is_deleted():

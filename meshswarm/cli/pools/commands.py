@@ -76,8 +76,17 @@ JoinTimeout = Annotated[
     str | None,
     typer.Option(
         metavar="DURATION",
-        help="Give up a new node that is not ready after this time, and one that is down as long.",
+        help="Give up a new node that is not ready after this time.",
         show_default="10m",
+    ),
+]
+RemoveDown = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION|never",
+        help="Delete the host of a node that has been down for this time, unless other nodes went "
+        "down with it.",
+        show_default="24h",
     ),
 ]
 Remove = Annotated[bool, typer.Option("--rm", help="Delete the pool. It must have no nodes.")]
@@ -100,6 +109,7 @@ def autoscale(
     devices: Devices = None,
     idle: Idle = None,
     join_timeout: JoinTimeout = None,
+    remove_down: RemoveDown = None,
     remove: Remove = False,
     keep_nodes: KeepNodes = False,
     output: Output = None,
@@ -126,6 +136,7 @@ def autoscale(
         devices=devices or None,
         idle=idle,
         join_timeout=join_timeout,
+        remove_down=remove_down,
     )
     options, changes = options_of(ctx, output), flags != Flags()
     if keep_nodes and not remove:

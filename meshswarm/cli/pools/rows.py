@@ -5,7 +5,8 @@ from typing import Any
 
 from meshswarm.cli.messages import age
 from meshswarm.cli.options import Format, Options
-from meshswarm.cli.output import Column, Listing, Row, show
+from meshswarm.cli.output import WHOLE, Column, Listing, Row, cell, show, terminal_width
+from meshswarm.cli.tables import hanging
 from meshswarm.control.durations import span
 from meshswarm.control.pools.provider_answers import tell_unknown
 from meshswarm.control.pools.steps import decide_pool
@@ -56,6 +57,7 @@ def pool_row(view: View, pool: NodePool, now_ms: int) -> Row:
         "devices": {one.kind: one.total for one in spec.offer.devices},
         "idle_s": spec.idle_ms / 1_000,
         "join_timeout_s": spec.join_ms / 1_000,
+        "remove_down_s": None if spec.remove_down_ms is None else spec.remove_down_ms / 1_000,
         "running": sum(one.phase is PoolPhase.RUNNING for one in state.nodes),
         "coming": sum(one.phase.is_coming for one in state.nodes),
         "waiting_tasks": verdict.demand.tasks,
@@ -94,11 +96,19 @@ def show_pool(options: Options, row: Any) -> None:
             ("new node", ", ".join([*offer, *row["runtimes"], *pairs])),
             ("provider", row["provider"]),
             ("idle time", span(1_000 * row["idle_s"])),
+            ("down time", _down_time(row["remove_down_s"])),
             ("demand", row["why"] or "no task needs a further node"),
             *(("problem", text) for text in row["problems"]),
         ]
-        print("\n".join(f"{title:11}{text}" for title, text in lines))
+        width = terminal_width(options) or WHOLE
+        print("\n".join(hanging(f"{title:11}", cell(text), width) for title, text in lines))
         if not row["nodes"]:
             return
         print()
     show(options, listing)
+
+
+def _down_time(limit_s: float | None) -> str:
+    if limit_s is None:
+        return "the host of a node that is down stays"
+    return f"{span(1_000 * limit_s)}, then the node's host is deleted"

@@ -35,6 +35,7 @@ class Flags:
     devices: Sequence[str] | None = None
     idle: str | None = None
     join_timeout: str | None = None
+    remove_down: str | None = None
 
 
 def spec_of(flags: Flags, present: PoolSpec | None) -> PoolSpec:
@@ -57,6 +58,7 @@ def spec_of(flags: Flags, present: PoolSpec | None) -> PoolSpec:
         max_nodes=_read(flags.max_nodes, int, old.max_nodes),
         idle_ms=_read(flags.idle, lambda text: _ms(text, "--idle"), old.idle_ms),
         join_ms=_read(flags.join_timeout, lambda text: _ms(text, "--join-timeout"), old.join_ms),
+        remove_down_ms=_read(flags.remove_down, _down_ms, old.remove_down_ms),
         offer=NodeOffer(
             resources=Resources(
                 nano_cpus=_read(flags.cpus, _cpus, has.nano_cpus),
@@ -85,6 +87,10 @@ def _command(text: str) -> tuple[str, ...]:
 
 def _ms(text: str, option: str) -> int:
     return round(1_000 * parsed(parse_text.duration, text, option))
+
+
+def _down_ms(text: str) -> int | None:
+    return None if text == "never" else _ms(text, "--remove-down")
 
 
 def _cpus(text: str) -> int:

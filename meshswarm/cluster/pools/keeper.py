@@ -44,6 +44,8 @@ class _Work:
 
     calls: dict[str, Call]
     """The calls whose answers are not in the log yet, by node. The key of `list` is empty."""
+    since_s: float
+    """When this leader first looked at the pool."""
     list_at_s: float = 0.0
     list_pause_s: float = 0.0
     provider: tuple[str, ...] = ()
@@ -81,7 +83,7 @@ class PoolKeeper:
                 call.cancel()
 
     async def _look(self, name: str, calls: asyncio.TaskGroup) -> None:
-        work = self._work.setdefault(name, _Work({}))
+        work = self._work.setdefault(name, _Work({}, asyncio.get_running_loop().time()))
         try:
             await self._step(name, work)
             pool = self._driver.hub.view.node_pools.get(name)
@@ -102,7 +104,8 @@ class PoolKeeper:
         answers = [answer for answer in done.values() if answer is not None]
         clock, now_ms = asyncio.get_running_loop().time, self._proposals.log_time_ms()
         began_s = clock()
-        step = (await asyncio.to_thread(decide_pool, view, pool, now_ms, answers)).step
+        leading_ms = round(1_000 * (began_s - work.since_s))
+        step = (await asyncio.to_thread(decide_pool, view, pool, now_ms, answers, leading_ms)).step
         self._deciding_s += clock() - began_s
         if step is not None:
             await self._proposals.propose(step)

@@ -11,6 +11,8 @@ from meshswarm.store.view import View
 RETRY_MS, MAX_RETRY_MS = 10_000, 600_000
 """The pause after a provider's first failure. It doubles up to the maximum."""
 
+PROVIDER_FAILS = "no node is given up while the provider fails"
+
 
 def pause_ms(failures: int) -> int:
     """Return the pause after this number of failures in a row."""
@@ -33,6 +35,12 @@ class Draft:
     def row_of(self, one: PoolNode) -> Node | None:
         """Return the node's row in the cluster; None before it registers and after its removal."""
         return None if one.node_id is None else self.view.nodes.get(one.node_id)
+
+    @property
+    def provider_fails(self) -> bool:
+        """Return whether a `remove` or the last `list` has failed, or an `add` a short time ago."""
+        is_failing = any(one.attempts for one in self.in_phase(PoolPhase.REMOVING))
+        return is_failing or bool(self.state.list_error) or self.now_ms < self.state.not_before_ms
 
     def tell(self, event: str, node: str, message: str) -> None:
         """Add an event."""

@@ -20,6 +20,7 @@ from meshswarm.model.node import Availability, Node, NodeDescription, NodeRole, 
 from meshswarm.model.node_pool import NodeOffer, NodePool, PoolPhase
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
+from meshswarm.store.pool_rows import job_on
 from meshswarm.store.view import View
 
 _WIRE = Wire(address="192.0.2.1", pool=DEFAULT_POOL, public_key="A" * 43 + "=")
@@ -92,7 +93,7 @@ class Room:
         }
         nodes = [*(node for node in self._open if node.id not in coming), *coming.values()]
         loads = {node.id: self._base_load(node) for node in coming.values()}
-        new, sample = imagined(pool.spec.offer, f"{pool.name}-new"), self._sample(pool)
+        new, sample = imagined(pool.spec.offer, f"{pool.name}-new"), sample_of(self._view, pool)
         with_new = evolve(self._view, nodes=self._view.nodes.set(new.id, new))
         packing = _Packing(PassState(with_new, self._now_ms), nodes, loads)
         present, base, found = len(nodes), self._base_load(new), Demand()
@@ -115,11 +116,11 @@ class Room:
     def why_needed(self, node: Node) -> str:
         """Return why the node's tasks cannot all move to other nodes; empty if they can."""
         view = self._view
-        tasks = [task for task in view.tasks_on(node.id) if task.is_live]
-        for task in tasks:
-            if task.service_id in view.runs:
-                return f"it runs the job {task.service_name}"
-        tasks = [task for task in tasks if self._is_placed_alone(task)]
+        if job := job_on(view, node.id):
+            return f"it runs the job {job}"
+        tasks = [
+            one for one in view.tasks_on(node.id) if one.is_live and self._is_placed_alone(one)
+        ]
         for task in tasks:
             if against := obstacle(view, Slot(number=task.slot, tasks=(task,))):
                 return f"{task.service_name}.{task.slot} stays: {against}"
@@ -188,18 +189,19 @@ class Room:
                 load = load.plus(more_of(spec, name), granted(node, spec, load))
         return load
 
-    def _sample(self, pool: NodePool) -> Node | None:
-        """Return the pool's newest open node that was added with the present settings."""
-        nodes = [
-            self._view.nodes[one.node_id]
-            for one in pool.state.nodes
-            if one.phase is PoolPhase.RUNNING
-            and one.node_id is not None
-            and one.node_id in self._view.nodes
-            and one.node_id in self._view.members
-            and self._view.members[one.node_id].since_ms >= pool.updated_at_ms
-        ]
-        return next((node for node in reversed(nodes) if _is_open(node)), None)
+
+def sample_of(view: View, pool: NodePool) -> Node | None:
+    """Return the pool's newest open node that was added with the present settings."""
+    nodes = [
+        view.nodes[one.node_id]
+        for one in pool.state.nodes
+        if one.phase is PoolPhase.RUNNING
+        and one.node_id is not None
+        and one.node_id in view.nodes
+        and one.node_id in view.members
+        and view.members[one.node_id].since_ms >= pool.updated_at_ms
+    ]
+    return next((node for node in reversed(nodes) if _is_open(node)), None)
 
 
 class _Packing:

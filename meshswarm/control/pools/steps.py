@@ -5,7 +5,9 @@ from collections.abc import Iterable, Mapping
 from attrs import evolve, frozen
 
 from meshswarm.control.durations import span
-from meshswarm.control.pools.draft import Draft
+from meshswarm.control.liveness import ALWAYS_MS
+from meshswarm.control.pools.down_hosts import down_in_pool, why_host_stays
+from meshswarm.control.pools.draft import PROVIDER_FAILS, Draft
 from meshswarm.control.pools.provider_answers import ProviderAnswer, named, take_answer
 from meshswarm.control.pools.room import Demand, Room
 from meshswarm.ids import digest_id
@@ -48,15 +50,22 @@ class Verdict:
 
 
 def decide_pool(
-    view: View, pool: NodePool, now_ms: int, answers: Iterable[ProviderAnswer] = ()
+    view: View,
+    pool: NodePool,
+    now_ms: int,
+    answers: Iterable[ProviderAnswer] = (),
+    leading_ms: int = ALWAYS_MS,
 ) -> Verdict:
-    """Return the pool's next step. `answers` are those that no step has taken in yet."""
+    """Return the pool's next step.
+
+    `answers` are those that no step has taken in yet. The leader has led for `leading_ms`.
+    """
     draft, room = Draft(view, pool, now_ms), Room(view, now_ms)
     for answer in answers:
         take_answer(draft, answer)
     demand, notes = room.demand(pool), dict[str, str]()
     for one in list(draft.nodes.values()):
-        notes[one.name] = _follow(draft, room, demand, one)
+        notes[one.name] = _follow(draft, room, demand, one, leading_ms)
     # Demand was counted with the nodes as they were, so it is outdated once one has changed.
     is_settled = all(draft.nodes.get(one.name, one).phase is one.phase for one in pool.state.nodes)
     why = _grow(draft, demand) if is_settled else ""
@@ -65,7 +74,7 @@ def decide_pool(
     return Verdict(step=draft.command(), demand=demand, why=why or demand.unfit, notes=notes)
 
 
-def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode) -> str:
+def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode, leading_ms: int) -> str:
     """Move the node to its next phase if that is due, and return what it waits for."""
     if one.phase is PoolPhase.REMOVING:
         left = span(max(0, one.not_before_ms - draft.now_ms))
@@ -75,7 +84,7 @@ def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode) -> str:
     if one.phase.is_coming:
         return _follow_coming(draft, one, node, is_kept=bool(kept))
     if node is None or node.state is NodeState.DOWN:
-        return _follow_lost(draft, one, node, kept)
+        return _follow_lost(draft, one, node, kept, leading_ms)
     if one.phase is PoolPhase.DRAINING:
         return _follow_drain(draft, one, node, kept or _why_wanted(draft, room, demand, node))
     why = kept or _why_closed(node) or _why_wanted(draft, room, demand, node)
@@ -104,13 +113,13 @@ def _follow_coming(draft: Draft, one: PoolNode, node: Node | None, *, is_kept: b
     return f"{what} yet"
 
 
-def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str) -> str:
+def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str, leading_ms: int) -> str:
     """Remove the host of a node that has left the cluster, or that has been down for long."""
     tasks = draft.view.tasks_on(node.id) if node else ()
     for task in tasks:
         if not task.status.state.is_terminal and draft.view.spec_of(task).task.stop_after_s:
             kept = kept or f"it may still run {task.service_name}, which must not run twice"
-    down_ms = draft.now_ms - node.since_ms if node else 0
+    draft.nodes[one.name] = evolve(one, idle_since_ms=0)
     if one.phase is PoolPhase.DRAINING and node is not None:
         draft.move(one, PoolPhase.RUNNING, "kept", "it went down while it was drained")
     elif kept:
@@ -119,11 +128,11 @@ def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str) -> s
         draft.move(one, PoolPhase.REMOVING, "removing", "it has left the cluster")
     elif node.availability is not Availability.ACTIVE:
         return f"it is down, but a user has set it to {node.availability.value}"
-    elif down_ms >= draft.spec.join_ms:
-        draft.move(one, PoolPhase.REMOVING, "removing", f"it has been down for {span(down_ms)}")
+    elif why := why_host_stays(draft, node, leading_ms):
+        return why
     else:
-        draft.nodes[one.name] = evolve(one, idle_since_ms=0)
-        return f"it is down, and is removed in {span(draft.spec.join_ms - down_ms)}"
+        down = span(draft.now_ms - node.since_ms)
+        draft.move(one, PoolPhase.REMOVING, "removing", f"it has been down for {down}")
     return ""
 
 
@@ -176,6 +185,8 @@ def _grow(draft: Draft, demand: Demand) -> str:
     if allowed <= 0:
         leaving = draft.in_phase(PoolPhase.REMOVING)
         counted = ", counting hosts that are not removed yet" if leaving else ""
+        if down := down_in_pool(draft):
+            counted = f", counting hosts that are down: {named(down)}"
         return f"{need}, but the pool is at its maximum of {spec.max_nodes}{counted}"
     if draft.now_ms < state.not_before_ms:
         return f"{need}; next attempt in {span(state.not_before_ms - draft.now_ms)}"
@@ -232,10 +243,7 @@ def _why_held(draft: Draft) -> str:
         for one in pool.state.nodes:
             if one.phase is PoolPhase.DRAINING:
                 return f"{one.name} goes first"
-    is_failing = any(one.attempts for one in draft.in_phase(PoolPhase.REMOVING))
-    if is_failing or draft.state.list_error or draft.now_ms < draft.state.not_before_ms:
-        return "no node is given up while the provider fails"
-    return ""
+    return PROVIDER_FAILS if draft.provider_fails else ""
 
 
 def _open(draft: Draft) -> list[PoolNode]:

@@ -23,7 +23,7 @@ from meshswarm.model.node_pool import (
 from meshswarm.store.handlers.members import expel_worker, put_join_token
 from meshswarm.store.member_commands import PutJoinToken
 from meshswarm.store.pool_commands import PutPool, PutPoolToken, RemovePool, StepPool
-from meshswarm.store.pool_rows import why_kept
+from meshswarm.store.pool_rows import job_on, why_kept
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
@@ -78,6 +78,8 @@ def _check(name: str, spec: PoolSpec) -> None:
         raise Invalid("the provider's command is empty, or has a NUL character")
     if not (0 <= spec.idle_ms <= MAX_TIME_MS and 0 < spec.join_ms <= MAX_TIME_MS):
         raise Invalid("the times of a pool must be 30 days at most, and the time to join above 0")
+    if spec.remove_down_ms is not None and not 0 < spec.remove_down_ms <= MAX_TIME_MS:
+        raise Invalid("--remove-down must be above 0 and 30 days at most, or `never`")
     offer = spec.offer
     texts = [*spec.provider, *offer.labels, *offer.labels.values(), offer.os, offer.arch]
     texts += (text for device in offer.devices for text in (device.kind, *device.ids))
@@ -134,6 +136,8 @@ def _enter(transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolP
         _refuse_working(transaction, one, one.node_id)
         expel_worker(transaction, one.node_id)
     elif phase is PoolPhase.DRAINING:
+        if job := job_on(transaction.view, one.node_id):
+            raise Conflict(f"{one.name} has to stay: it runs the job {job}")
         _switch(transaction, one, Availability.ACTIVE, Availability.DRAIN)
     elif one.phase is PoolPhase.DRAINING:
         _switch(transaction, one, Availability.DRAIN, Availability.ACTIVE)
@@ -146,8 +150,11 @@ def _refuse_working(transaction: Transaction, one: PoolNode, node_id: NodeId) ->
     view, node = transaction.view, transaction.view.nodes.get(node_id)
     if node is None:
         return
-    if node.state is NodeState.READY and node.availability is not Availability.DRAIN:
-        raise Conflict(f"{one.name} is ready, and not drained")
+    is_up = (
+        node.state is NodeState.READY if one.phase.is_coming else node.state is not NodeState.DOWN
+    )
+    if is_up and node.availability is not Availability.DRAIN:
+        raise Conflict(f"{one.name} is {node.state.value}, and not drained")
     for task in view.tasks_on(node_id):
         is_left = node.state is NodeState.DOWN and view.spec_of(task).task.stop_after_s is None
         if not task.status.state.is_terminal and not is_left:
