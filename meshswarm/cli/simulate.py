@@ -1,6 +1,6 @@
 """`meshswarm simulate`: predict the effect of a failure or change, in a model of the cluster."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -46,6 +46,13 @@ Scales = Annotated[
         metavar="SERVICE=N", help="Scale a service to N replicas. Repeat the option for more."
     ),
 ]
+Loads = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE|xN",
+        help="Let autoscaled services follow N times their present load, or the file's loads.",
+    ),
+]
 StartTime = Annotated[
     str,
     typer.Option(
@@ -59,6 +66,14 @@ HealthyTime = Annotated[
         metavar="DURATION",
         help="Assume that a started task becomes healthy after this time.",
         show_default="at its first health check",
+    ),
+]
+NodeStartTime = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Assume that a new node of a pool is ready after this time.",
+        show_default="as the pool's last nodes, or 1m",
     ),
 ]
 
@@ -83,30 +98,27 @@ def simulate(
         ),
     ] = None,
     scale: Scales = None,
-    load: Annotated[
-        str | None,
-        typer.Option(
-            metavar="FILE|xN",
-            help="Let autoscaled services follow N times their present load, or the file's loads.",
-        ),
-    ] = None,
+    load: Loads = None,
     span: Annotated[
         str, typer.Option("--for", metavar="DURATION", help="Look ahead for this time.")
     ] = "10m",
     start: StartTime = "1s",
     healthy: HealthyTime = None,
+    node_start: NodeStartTime = None,
     output: Output = None,
 ) -> None:
     """Predict what a lost node, a change or more load leads to.
 
     The command runs the managers' controllers on a copy of the cluster's state, on this host.
-    Nothing in the cluster changes. All the named events happen at the same time.
+    Nothing in the cluster changes, and no provider of a pool is called. All the named events happen
+    at the same time.
 
     Example: `meshswarm simulate --kill n2 --for 10m`
     """
     from meshswarm.cli.autoscale.load_file import load_changes
     from meshswarm.cli.connection import ask
     from meshswarm.cli.deploy import load_stack
+    from meshswarm.sim.pool_forecast import assumed_providers
 
     options = options_of(ctx, output)
     if more and not kill:
@@ -120,6 +132,7 @@ def simulate(
         )
         raise typer.BadParameter(what, param_hint="simulate")
     span_ms, assumed = _ms(span, "--for", least=1), _assumed(start, healthy)
+    node_ms = None if node_start is None else _ms(node_start, "--node-start")
     scales = [split_count(text, "SERVICE=N", "--scale") for text in scale or ()]
     stack = load_stack(deploy, name) if deploy else None
     changes = load_changes(load) if load else ()
@@ -130,7 +143,8 @@ def simulate(
     )
     if changes:
         question = evolve(question, load=_load(options, view, question, changes))
-    _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed))
+    providers = assumed_providers(view, node_ms)
+    _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed, providers=providers))
 
 
 def _load(
@@ -140,7 +154,6 @@ def _load(
     from meshswarm.cli.autoscale.load_file import assumptions, check_services
     from meshswarm.cli.autoscale.status import verdicts_of
     from meshswarm.cli.connection import ask
-    from meshswarm.cli.messages import say
     from meshswarm.sim.load_forecast import Load
     from meshswarm.store.apply import apply_command
 
@@ -152,9 +165,28 @@ def _load(
         view = applied.view
     check_services(changes, view)
     load = Load(changes=changes, present=ask(options, lambda client: verdicts_of(client, ids)))
-    for line in assumptions(load, view):
-        say(line)
+    _say(options, assumptions(load, view))
     return load
+
+
+def _say(options: Options, sentences: Iterable[str]) -> None:
+    from meshswarm.cli.messages import say
+    from meshswarm.cli.output import WHOLE, terminal_width
+    from meshswarm.cli.simulate_output import folded
+
+    for sentence in sentences:
+        say(folded(sentence, terminal_width(options) or WHOLE))
+
+
+async def _sees_pools(client: "Client") -> bool:
+    from meshswarm.errors import Denied
+    from meshswarm.store.view import Table
+
+    try:
+        await client.read(Table.NODE_POOLS)
+    except Denied:
+        return False
+    return True
 
 
 def question_of(
@@ -189,11 +221,15 @@ async def state_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
 
 def _show(options: Options, view: "View", question: "Question") -> None:
     from meshswarm.cli import simulate_output
-    from meshswarm.cli.messages import now_ms, say
-    from meshswarm.cli.output import show, show_document
+    from meshswarm.cli.connection import ask
+    from meshswarm.cli.messages import now_ms
+    from meshswarm.cli.output import WHOLE, show, show_document, terminal_width
     from meshswarm.sim.forecast import forecast
 
     found = forecast(view, question, now_ms())
+    lacks_room = any(down.refusals for one in found.services for down in one.down)
+    if lacks_room and not view.node_pools and not ask(options, _sees_pools):
+        _say(options, ["warning: only admins see pools, so this forecast adds no nodes"])
     match options.format:
         case Format.JSON | Format.YAML:
             show_document(options, simulate_output.document(view, question, found))
@@ -202,13 +238,16 @@ def _show(options: Options, view: "View", question: "Question") -> None:
                 for down in one.down:
                     print(down.slot)
         case _:
-            for line in simulate_output.preamble(view, question):
-                say(line)
-            for line in simulate_output.timeline(found):
+            width = terminal_width(options) or WHOLE
+            _say(options, simulate_output.preamble(view, question))
+            for line in simulate_output.timeline(found, width):
                 print(line)
             show(options, simulate_output.services(found))
+            if found.pools:
+                print()
+                show(options, simulate_output.pools(found))
             for line in simulate_output.what_stays_down(found):
-                print(line)
+                print(simulate_output.folded(line, width))
 
 
 # --- the question -------------------------------------------------------------------------------

@@ -1,19 +1,21 @@
 """Print a forecast for people and programs. Pure.
 
 The document of `simulate -o json` has `index`, `span_ms`, `assumed`, `timeline` (at_ms, kind,
-service, slot, node, message), `left_out`, and `services` (name, wanted_before, serving_before,
-wanted, serving, longest_outage_ms, is_out, longest_short_ms, is_short, moved, down, summary,
-endpoints).
+service, slot, node, message), `left_out`, `services` and `pools`. `docs/json.md` lists their keys.
 """
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
+from attrs import evolve
+
 from meshswarm.cli.messages import count
-from meshswarm.cli.output import Column, Listing
+from meshswarm.cli.output import WHOLE, Column, Listing
 from meshswarm.cli.rows import plain
+from meshswarm.cli.tables import hanging, wrapped
 from meshswarm.sim.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.sim.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
+from meshswarm.sim.pool_forecast import AssumedProvider
 from meshswarm.store.view import View
 
 MAX_ALIKE = 4
@@ -32,6 +34,7 @@ def document(view: View, question: Question, found: Forecast) -> dict[str, objec
         "timeline": plain(found.timeline),
         "left_out": found.left_out,
         "services": plain(found.services),
+        "pools": plain(found.pools),
     }
 
 
@@ -54,12 +57,34 @@ def preamble(view: View, question: Question) -> Iterator[str]:
         f"check passes {health}, failing tasks keep failing, a silent node is down after "
         f"{lasting(question.policy.down_ms)}"
     )
+    for name, provider in question.providers.items():
+        yield f"assumed: {_provider(name, provider)}"
+
+
+def _provider(pool: str, assumed: AssumedProvider) -> str:
+    if assumed.error:
+        return f"pool {pool} keeps failing to add nodes (--node-start assumes that it works)"
+    basis = {
+        "given": "",
+        "history": f" (measured on {count(assumed.samples, 'node')})",
+        "default": " (a guess: set it with --node-start)",
+    }[assumed.basis]
+    size = f"is like {assumed.like}" if assumed.like else "has what the pool declares"
+    return f"a new node of pool {pool} is ready in {lasting(assumed.start_ms)}{basis}, and {size}"
+
+
+def folded(line: str, width: int) -> str:
+    """Return the line wrapped between words. Further lines are indented more than the first."""
+    if len(line) <= width:
+        return line
+    indent = " " * (len(line) - len(line.lstrip()) + 2)
+    return f"\n{indent}".join(wrapped(line, max(len(indent), width - len(indent))))
 
 
 # --- the timeline -------------------------------------------------------------------------------
 
 
-def timeline(found: Forecast) -> Iterator[str]:
+def timeline(found: Forecast, width: int = WHOLE) -> Iterator[str]:
     """Yield a line for each event. Many similar events share a line."""
     rows: list[tuple[str, str, str]] = []
     for _, alike in groupby(sorted(found.timeline, key=_moment), key=_likeness):
@@ -71,7 +96,7 @@ def timeline(found: Forecast) -> Iterator[str]:
     times = max((len(row[0]) for row in rows), default=0)
     names = max((len(row[1]) for row in rows), default=0)
     for at, who, what in rows:
-        yield f"{at:>{times}}  {who:<{names}}  {what}"
+        yield hanging(f"{at:>{times}}  {who:<{names}}  ", what, width)
     if found.left_out:
         yield f"and {found.left_out} more"
     yield f"{'nothing happens' if not rows else ''}\nafter {lasting(found.span_ms)}:".lstrip("\n")
@@ -171,7 +196,7 @@ def services(found: Forecast) -> Listing:
                 "serving": one.serving,
                 "wanted": one.wanted,
                 "outage": _how_long(one.longest_outage_ms, goes_on=one.is_out),
-                "short": _how_long(one.longest_short_ms, goes_on=one.is_short),
+                "short": _how_long(one.longest_too_few_ms, goes_on=one.is_too_few),
                 "moves": _moves(one.moved),
             }
             for one in ordered
@@ -179,8 +204,24 @@ def services(found: Forecast) -> Listing:
     )
 
 
+def pools(found: Forecast) -> Listing:
+    """List how many nodes each pool has before, at most, and in the end."""
+    return Listing(
+        columns=(
+            Column("POOL", "name"),
+            Column("NODES BEFORE", "nodes_before"),
+            Column("PEAK", "nodes_most"),
+            Column("AFTER", "nodes"),
+            Column("COMING", lambda row: row["coming"] or None),
+            Column("MAX", "max"),
+            Column("NOTE", "why", is_note=True),
+        ),
+        rows=[_mapping(one) for one in found.pools],
+    )
+
+
 def _is_calm(one: ServiceForecast) -> bool:
-    return not (one.longest_short_ms or one.moved or one.down)
+    return not (one.longest_too_few_ms or one.moved or one.down)
 
 
 def _how_long(ms: int, *, goes_on: bool) -> str:
@@ -206,12 +247,23 @@ def _move(one: Move) -> str:
 
 
 def what_stays_down(found: Forecast) -> Iterator[str]:
-    """Yield the state of unfinished rollouts, and the slots that stay down, with the reasons."""
+    """Yield why services have too few tasks, their unfinished rollouts, and the slots that stay
+    down. Many slots with the same reasons are told once."""
+    short = [one for one in found.services if one.too_few_reason and one.longest_too_few_ms]
+    if short:
+        yield ""
+    for one in short:
+        yield f"{one.name} {'has' if one.is_too_few else 'had'} too few: {one.too_few_reason}"
     for one in found.services:
         for sentence in one.summary:
             yield f"{one.name}: {sentence}"
-        for down in one.down:
-            yield from _down(down)
+        for _, alike in groupby(one.down, key=lambda down: evolve(down, slot="")):
+            first, *others = alike
+            if len(others) >= MAX_ALIKE:
+                yield from _down(first)
+                yield f"the same holds for {len(others)} more tasks of {one.name}"
+            else:
+                yield from (line for down in (first, *others) for line in _down(down))
 
 
 def _down(down: Down) -> Iterator[str]:

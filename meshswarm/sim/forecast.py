@@ -6,30 +6,43 @@ change, kills the nodes, lets time pass and returns what happened. The real clus
 """
 
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
-from attrs import evolve, field, frozen
+from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
 from meshswarm.control.liveness import LivenessPolicy
 from meshswarm.control.why import why
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task, TaskState
-from meshswarm.network.traffic_report import EndpointReport, endpoint_reports
+from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.raft.quorum import majority_of
 from meshswarm.sim.clock import Clock, EventLoop
+from meshswarm.sim.forecast_result import Down, Forecast, Move, ServiceForecast
 from meshswarm.sim.hosts import Host
 from meshswarm.sim.ideal import CommitTiming, IdealManagers
 from meshswarm.sim.ideal_agent import DirectAgent
 from meshswarm.sim.imported_cluster import Assumptions, Programs, imported_host
 from meshswarm.sim.load_forecast import Load, SimulatedAutoscaler
-from meshswarm.sim.outage_log import Meter, OutageLog, ServingChange, TimelineEvent
+from meshswarm.sim.outage_log import Meter, OutageLog
+from meshswarm.sim.pool_forecast import AssumedProvider, SimulatedPools
 from meshswarm.sim.trace import Trace, unlogged
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
+
+__all__ = [
+    "Down",
+    "Forecast",
+    "Managers",
+    "Move",
+    "Question",
+    "ServiceForecast",
+    "forecast",
+    "forecast_with_view",
+]
 
 SETTLE_MS = 1_000
 """How long the simulated cluster runs before the change, so that agents report their tasks."""
@@ -61,70 +74,8 @@ class Question:
     assumed: Assumptions = Assumptions()
     load: Load | None = None
     """The load that autoscaled services follow. With None, they keep their replicas."""
-
-
-@frozen(kw_only=True)
-class Move:
-    """A slot that runs on another node in the end."""
-
-    slot: str
-    from_node: str | None
-    """None if the slot did not run before."""
-    to_node: str | None
-    """None if the slot does not run in the end, or no longer exists."""
-
-
-@frozen(kw_only=True)
-class Down:
-    """A slot without a working task in the end, and the reason."""
-
-    slot: str
-    was_down: bool
-    """Whether it had none before, either."""
-    state: str
-    reason: str
-    message: str
-    refusals: dict[str, tuple[str, ...]]
-    """The reasons against each node, by the node's name."""
-
-
-@frozen(kw_only=True)
-class ServiceForecast:
-    """The predicted fate of one service."""
-
-    name: str
-    wanted_before: int
-    serving_before: int
-    wanted: int
-    serving: int
-    """Tasks that run and are healthy in the end."""
-    longest_outage_ms: int
-    """The longest time without any working task."""
-    is_out: bool
-    """Whether no task works in the end."""
-    longest_short_ms: int
-    """The longest time with fewer working tasks than wanted."""
-    is_short: bool
-    moved: tuple[Move, ...]
-    down: tuple[Down, ...]
-    summary: tuple[str, ...]
-    """The state of the service's rollout, in sentences."""
-    endpoints: tuple[EndpointReport, ...] = ()
-    """Which tasks get traffic in the end."""
-
-
-@frozen(kw_only=True)
-class Forecast:
-    """The prediction for the whole cluster."""
-
-    timeline: tuple[TimelineEvent, ...]
-    left_out: int
-    """Events that were dropped because the timeline was full."""
-    services: tuple[ServiceForecast, ...]
-    span_ms: int
-    serving_changes: tuple[ServingChange, ...] = ()
-    has_quorum: bool = True
-    """Whether a majority of the managers is left."""
+    providers: Mapping[str, AssumedProvider] = Factory(dict)
+    """The pools that add and remove nodes, by name. Other pools keep their nodes."""
 
 
 def forecast(view: View, question: Question, now_ms: int) -> Forecast:
@@ -166,8 +117,8 @@ class _Model:
     def __init__(self, view: View, question: Question, now_ms: int) -> None:
         self._before, self._question = view, question
         self.clock = Clock()
-        rng = random.Random(0)
-        epoch_ms = now_ms - SETTLE_MS
+        rng = self._rng = random.Random(0)
+        epoch_ms = self._epoch_ms = now_ms - SETTLE_MS
         self.ideal = IdealManagers(
             self.clock,
             Trace(self.clock),
@@ -179,17 +130,30 @@ class _Model:
         )
         self.outages = OutageLog(self.clock, view)
         self.ideal.observers.append(self.outages.entry)
-        programs = Programs(lambda: self.ideal.view, self.clock, question.assumed)
+        self._programs = Programs(lambda: self.ideal.view, self.clock, question.assumed)
         self._hosts: dict[NodeId, Host] = {}
         for node in view.sorted_nodes():
-            if node.state is NodeState.DOWN:
-                continue
-            host = imported_host(view, node, self.clock, epoch_ms, question.assumed, rng)
-            self._hosts[node.id] = host
-            programs.watch(host)
-            self.outages.watch(host)
-            host.loop = EventLoop(self.clock)
-            DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS)
+            if node.state is not NodeState.DOWN:
+                self.start_host(node)
+
+    def start_host(self, node: Node) -> None:
+        """Start the node's host with its tasks and its agent."""
+        wall_ms, assumed = self._epoch_ms + self.clock.now_ms, self._question.assumed
+        host = imported_host(self.ideal.view, node, self.clock, wall_ms, assumed, self._rng)
+        self._hosts[node.id] = host
+        self._programs.watch(host)
+        self.outages.watch(host)
+        host.loop = EventLoop(self.clock)
+        DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS)
+
+    def end_host(self, node_id: NodeId) -> None:
+        """Cut the power of the node's host, if it runs."""
+        host = self._hosts.pop(node_id, None)
+        if host is not None and host.loop is not None:
+            host.loop.end(silently=True)
+            host.loop = None
+            self.outages.host_died(host)
+            self.ideal.session_lost(node_id)
 
     def play(self) -> Forecast:
         """Apply the question, let time pass, and return the forecast."""
@@ -198,6 +162,9 @@ class _Model:
         self.ask()
         if (load := self._question.load) is not None:
             SimulatedAutoscaler(load, self.ideal, self.clock, self.outages).look()
+        pools = SimulatedPools(self._question.providers, self.ideal, self.clock, self.outages, self)
+        if self._question.providers:
+            pools.look()
         span_ms = self._question.span_ms
         self.clock.run_until(self.clock.now_ms + span_ms)
         self.outages.close()
@@ -211,6 +178,7 @@ class _Model:
             span_ms=span_ms,
             serving_changes=tuple(self.outages.serving_changes),
             has_quorum=self._has_quorum(self._question.killed),
+            pools=tuple(pools.forecasts()),
         )
 
     def settle(self) -> None:
@@ -244,15 +212,9 @@ class _Model:
         self.ideal.elect(name)
 
     def _kill(self, node_id: NodeId) -> None:
-        node, host = self.ideal.view.nodes[node_id], self._hosts.pop(node_id, None)
-        if host is None or host.loop is None:
-            self.outages.add("node", "it is down already", node=node.name)
-            return
-        self.outages.add("node", "it is killed", node=node.name)
-        host.loop.end(silently=True)
-        host.loop = None
-        self.outages.host_died(host)
-        self.ideal.session_lost(node_id)
+        message = "it is killed" if node_id in self._hosts else "it is down already"
+        self.outages.add("node", message, node=self.ideal.view.nodes[node_id].name)
+        self.end_host(node_id)
 
     def end(self) -> None:
         """End all simulated processes."""
@@ -327,6 +289,10 @@ class _Model:
             down=() if service is None else tuple(self._down(service, was, now)),
             summary=() if service is None else self._summary(service),
             endpoints=tuple(endpoint_reports(self.ideal.view, service_id)),
+            needed=max(now.wanted, now.meter.needed),
+            longest_too_few_ms=now.meter.too_few.longest_ms,
+            is_too_few=now.meter.too_few.since_ms is not None,
+            too_few_reason=now.meter.reason,
         )
 
     def _summary(self, service: Service) -> tuple[str, ...]:

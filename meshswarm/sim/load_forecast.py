@@ -4,13 +4,14 @@ Every measure grows in proportion to the load, and the replicas that serve share
 memory of a task stays as it was measured.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 
 from attrs import Factory, frozen
 
 from meshswarm.control.autoscale.needs import History, whole
-from meshswarm.control.autoscale.rule import Verdict, decide
-from meshswarm.control.autoscale.supply import supply_of
+from meshswarm.control.autoscale.rule import TOLERANCE, Verdict, decide
+from meshswarm.control.autoscale.supply import Supply, supply_of
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading
 from meshswarm.model.service import Service
@@ -72,6 +73,8 @@ class SimulatedAutoscaler:
         self._histories: dict[ServiceId, History] = {}
         self._busy_ms: dict[ServiceId, int] = {}
         self._told: dict[ServiceId, str] = {}
+        self._reasons: dict[ServiceId, Counter[str]] = {}
+        """For each service, at how many looks each reason for too few replicas held."""
 
     def look(self) -> None:
         """Look at all autoscaled services now, and again and again."""
@@ -93,6 +96,7 @@ class SimulatedAutoscaler:
             self._histories.get(service.id, History()),
             self._ideal.log_time_ms(),
         )
+        self._note_need(service, verdict, supply)
         if (step := verdict.step) is not None:
             self._tell(service, f"scales from {step.before} to {step.after}: {step.message}")
             self._ideal.submit(
@@ -100,9 +104,21 @@ class SimulatedAutoscaler:
             )
         elif supply.unplaced and not supply.starting:
             room = f"{supply.unplaced} of {supply.replicas} replicas find no node"
-            self._tell(service, f"{room}; the load needs {verdict.wanted}")
+            self._tell(service, f"{room}; the load needs {max(verdict.wanted, _needed(verdict))}")
         elif supply.replicas == verdict.max < (needed := _needed(verdict)):
             self._tell(service, f"stays at its maximum of {verdict.max}; the load needs {needed}")
+
+    def _note_need(self, service: Service, verdict: Verdict, supply: Supply) -> None:
+        """Let the service's meter count the time in which the load needs more replicas."""
+        meter = self._log.meters[service.id]
+        meter.needed = _needed(verdict)
+        meter.note(self._log.now_ms())
+        reasons = self._reasons.setdefault(service.id, Counter())
+        if meter.too_few.since_ms is not None:
+            meter.reason = _why_too_few(verdict, supply)
+            reasons[meter.reason] += 1
+        elif reasons:
+            meter.reason = reasons.most_common(1)[0][0]
 
     def _tell(self, service: Service, message: str) -> None:
         if self._told.get(service.id) != message:
@@ -125,4 +141,15 @@ class SimulatedAutoscaler:
 
 
 def _needed(verdict: Verdict) -> int:
-    return whole(max((need.replicas or 0.0 for need in verdict.needs), default=0.0))
+    """Return the replicas that the load needs; 0 if the serving ones are within the tolerance."""
+    need = max((need.replicas or 0.0 for need in verdict.needs), default=0.0)
+    return whole(need) if need > verdict.serving * (1 + TOLERANCE) + 1e-9 else 0
+
+
+def _why_too_few(verdict: Verdict, supply: Supply) -> str:
+    reasons = []
+    if (needed := _needed(verdict)) > verdict.max:
+        reasons.append(f"the load needs {needed} replicas, but its maximum is {verdict.max}")
+    if supply.unplaced:
+        reasons.append(f"{supply.unplaced} of {supply.replicas} replicas find no node")
+    return "; ".join(reasons) or "new replicas take time to be added and to start"

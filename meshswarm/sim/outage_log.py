@@ -42,8 +42,9 @@ class TimelineEvent:
     at_ms: int
     """The time since the change that the forecast is about."""
     kind: str
-    """`node`, `managers`, `rollout`, `autoscale` or `service`. For tasks: `placed`, `running`,
-    `healthy`, `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the final state."""
+    """`node`, `managers`, `rollout`, `autoscale`, `pool` or `service`. For tasks: `placed`,
+    `running`, `healthy`, `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the final
+    state."""
     service: str | None = None
     slot: str | None = None
     """`SERVICE.SLOT`, or `SERVICE.NODE` for a global service."""
@@ -90,11 +91,18 @@ class Meter:
     """The time without any working task."""
     short: Span = field(factory=Span)
     """The time with fewer working tasks than wanted."""
+    needed: int = 0
+    """The replicas that the load needs; 0 if the wanted ones are enough."""
+    too_few: Span = field(factory=Span)
+    """The time with fewer working tasks than wanted or needed."""
+    reason: str | None = None
+    """The autoscaler's reason for that time."""
 
     def note(self, now_ms: int) -> None:
-        """Update both times after a change."""
+        """Update the times after a change."""
         self.out.note(self.wanted > 0 and not self.serving, now_ms)
         self.short.note(len(self.serving) < self.wanted, now_ms)
+        self.too_few.note(len(self.serving) < max(self.wanted, self.needed), now_ms)
 
 
 class OutageLog:
@@ -264,7 +272,7 @@ def events(
     tasks: list[tuple[Task | None, Task]] = []
     for table, key in keys:
         if table is Table.NODES:
-            yield from _node(before.nodes.get(NodeId(key)), after.nodes[NodeId(key)], at_ms)
+            yield from _node(before.nodes.get(NodeId(key)), after.nodes.get(NodeId(key)), at_ms)
         elif table is Table.SERVICES:
             yield from _service(before, after, ServiceId(key), at_ms)
         elif table is Table.ROLLOUTS:
@@ -311,12 +319,14 @@ def slot_name(task: Task, node: Node | None) -> str:
     return f"{task.service_name}.{task.slot or (node.name if node else task.node_id)}"
 
 
-def _node(before: Node | None, after: Node, at_ms: int) -> Iterator[TimelineEvent]:
-    is_same = before is not None and before.state is after.state
-    if before is not None and is_same and before.availability is not after.availability:
+def _node(before: Node | None, after: Node | None, at_ms: int) -> Iterator[TimelineEvent]:
+    if before is None or after is None:
+        return  # `SimulatedPools` tells of nodes that come and go
+    is_same = before.state is after.state
+    if is_same and before.availability is not after.availability:
         message = f"its availability is {after.availability.value}"
         yield TimelineEvent(at_ms=at_ms, kind="node", node=after.name, message=message)
-    if not is_same or (before is not None and after.message and before.message != after.message):
+    if not is_same or (after.message and before.message != after.message):
         said = f": {after.message}" if after.message else ""
         message = f"it is {after.state.value}{said}"
         yield TimelineEvent(at_ms=at_ms, kind="node", node=after.name, message=message)

@@ -48,7 +48,9 @@ def test_the_keys_that_programs_rely_on(
     client: FakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = as_json(client, capsys, "--kill", "n3", "--for", "1m")
-    assert ["index", "span_ms", "assumed", "timeline", "left_out", "services"] == list(found)
+    assert ["index", "span_ms", "assumed", "timeline", "left_out", "services", "pools"] == list(
+        found
+    )
     assert (60_000, 0) == (found["span_ms"], found["left_out"])
     assert {"start_ms": 1_000, "healthy_ms": None, "down_ms": 4_000} == found["assumed"]
     assert {

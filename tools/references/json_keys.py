@@ -40,6 +40,7 @@ from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
 from meshswarm.sim.forecast import ServiceForecast
 from meshswarm.sim.outage_log import TimelineEvent
+from meshswarm.sim.pool_forecast import PoolForecast
 from tools.references import (
     access_keys,
     alert_keys,
@@ -452,6 +453,7 @@ SECTIONS = (
             "timeline": f"What would happen: {_listed(fields_of(TimelineEvent))}",
             "left_out": "Number of events that the timeline leaves out",
             "services": f"Effect on each service: {_listed(fields_of(ServiceForecast))}",
+            "pools": f"Effect on each pool: {_listed(fields_of(PoolForecast))}",
         },
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
