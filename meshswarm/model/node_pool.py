@@ -90,6 +90,10 @@ class PoolNode:
     """When `remove` is tried again."""
     error: str = ""
     """Why `remove` failed last."""
+    seems_cut_off: bool = False
+    """Whether the node is down, and other nodes suggest that the network has failed."""
+    awaited_until_ms: int = 0
+    """Until when its host stays once the network seems to work again."""
 
 
 @frozen(kw_only=True)

@@ -228,6 +228,19 @@ def test_nodes_that_fell_together_stay_and_go_on_when_the_partition_heals():
     assert {NodeState.READY} == {one.state for one in world.view.nodes.values()}
 
 
+def test_a_node_has_time_to_follow_the_first_one_that_returns():
+    world = grown(6)
+    fall(world, *(names := world.names))
+    world.provide()
+    world.look(after_ms=9 * DAY_MS)
+    del world.dead_since[node(names[1]).id]
+    world.settle()
+    assert "it is down, and is removed in 2 min" == note(world)
+    assert "it is down, and is removed in 1 s" == note(world, JOIN_MS - 1_000)
+    world.look(after_ms=1_000)
+    assert "removing" == world.phases[0]
+
+
 def test_no_host_goes_while_half_of_the_pool_is_down():
     world = grown(8)
     fall(world, world.names[0])

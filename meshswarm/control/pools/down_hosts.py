@@ -4,6 +4,8 @@ A node that is down may only be cut off, and still run its tasks. So its host st
 for as long as anything suggests that the network has failed.
 """
 
+from attrs import evolve
+
 from meshswarm.control.durations import span
 from meshswarm.control.mass_outage import is_held
 from meshswarm.control.pools.draft import PROVIDER_FAILS, Draft
@@ -15,21 +17,26 @@ TOGETHER_MS = 300_000
 """Nodes that go down within this time of each other probably have a common cause."""
 
 
-def why_host_stays(draft: Draft, node: Node, leading_ms: int) -> str:
+def why_host_stays(draft: Draft, name: str, node: Node, leading_ms: int) -> str:
     """Return why the host of this down node stays for now; empty if it is to be deleted.
 
-    `leading_ms` is the time for which the leader has led.
+    Note in the draft whether the node seems cut off. `leading_ms` is how long the leader has led.
     """
     limit_ms = draft.spec.remove_down_ms
     if limit_ms is None:
         return f"it is down; `meshswarm node rm {node.name}` deletes its host"
-    if why := _sign_of_partition(draft, node):
+    one, why = draft.nodes[name], _sign_of_partition(draft, node)
+    if one.seems_cut_off and not why:  # after a partition, nodes return one by one
+        one = evolve(one, awaited_until_ms=draft.now_ms + draft.spec.join_ms)
+    draft.nodes[one.name] = evolve(one, seems_cut_off=bool(why))
+    if why:
         return (
             f"it is down, but may only be cut off: {why}; "
             f"`meshswarm node rm {node.name}` deletes its host"
         )
+    due_ms = max(node.since_ms + limit_ms, one.awaited_until_ms)
     # After an outage of the managers, log time jumps before the node has had a chance to connect.
-    left_ms = max(node.since_ms + limit_ms - draft.now_ms, draft.spec.join_ms - leading_ms)
+    left_ms = max(due_ms - draft.now_ms, draft.spec.join_ms - leading_ms)
     if left_ms > 0:
         return f"it is down, and is removed in {span(left_ms)}"
     return f"it is down, but {PROVIDER_FAILS}" if draft.provider_fails else ""

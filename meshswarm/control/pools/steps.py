@@ -89,7 +89,7 @@ def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode, leading_ms:
         return _follow_drain(draft, one, node, kept or _why_wanted(draft, room, demand, node))
     why = kept or _why_closed(node) or _why_wanted(draft, room, demand, node)
     draft.nodes[one.name] = evolve(
-        one, idle_since_ms=0 if why else one.idle_since_ms or draft.now_ms
+        one, idle_since_ms=0 if why else one.idle_since_ms or draft.now_ms, seems_cut_off=False
     )
     return why
 
@@ -128,7 +128,7 @@ def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str, lead
         draft.move(one, PoolPhase.REMOVING, "removing", "it has left the cluster")
     elif node.availability is not Availability.ACTIVE:
         return f"it is down, but a user has set it to {node.availability.value}"
-    elif why := why_host_stays(draft, node, leading_ms):
+    elif why := why_host_stays(draft, one.name, node, leading_ms):
         return why
     else:
         down = span(draft.now_ms - node.since_ms)
