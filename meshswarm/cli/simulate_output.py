@@ -268,6 +268,8 @@ def what_stays_down(found: Forecast) -> Iterator[str]:
 
 def _down(down: Down) -> Iterator[str]:
     verb = "was down before, and stays so" if down.was_down else "stays down"
+    if down.is_new:
+        verb = "is new, and does not work"
     said = f": {down.message}" if down.message else ""
     if down.refusals:
         yield ""  # a paragraph of its own

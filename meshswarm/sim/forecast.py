@@ -308,6 +308,7 @@ class _Model:
         """Return the slots without a working task. Completed tasks don't count."""
         view, found = self.ideal.view, list[Down]()
         report = why(view, service, self.ideal.log_time_ms())
+        known = {_slot(self._before, task) for task in self._before.tasks_of(service.id)}
         for slot in report.slots:
             if slot.state is TaskState.COMPLETE and slot.reason is Reason.COMPLETED:
                 continue
@@ -325,6 +326,7 @@ class _Model:
                     reason=slot.reason.value,
                     message=slot.message,
                     refusals=dict(slot.refusals),
+                    is_new=name not in known and was.wanted < now.wanted,
                 )
             )
         told = {one.slot for one in found}

@@ -30,6 +30,8 @@ class Down:
     message: str
     refusals: dict[str, tuple[str, ...]]
     """The reasons against each node, by the node's name."""
+    is_new: bool = False
+    """Whether the slot did not exist before."""
 
 
 @frozen(kw_only=True)

@@ -175,7 +175,7 @@ class SimulatedPools:
             if verdict.why != self._told[name] and now_ms >= pool.state.not_before_ms:
                 self._told[name] = verdict.why
                 if verdict.why:
-                    self._log.add("pool", f"pool {name}: {verdict.why}")
+                    self._log.add("pool", f"{name}: {verdict.why}")
             return
         if self._ideal.submit(verdict.step).error is not None:
             return  # as on a real leader, the next look decides again

@@ -79,6 +79,7 @@ def test_a_pool_stops_at_its_maximum_and_says_so(run, load):
     said = run(autoscaled(), f"{load(('0s', 160))} --node-start 5s")
     assert "a new node of pool p is ready in 5.0s, and has what the pool declares" in said.err
     assert "web has too few: 8 of 16 replicas find no node" in said.out
+    assert "web.9 is new, and does not work (pending): no suitable node" in said.out
     assert "the same holds for 7 more tasks of web" in said.out
     (row,) = (line for line in said.out.splitlines() if line.startswith("p "))
     assert ["p", "0", "3", "3", "-", "3"] == row.split()[:6]
