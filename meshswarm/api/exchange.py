@@ -21,7 +21,12 @@ class Unsupported(Invalid):
     """The request asks for a change that is never made."""
 
 
+class Unclassified(Invalid):
+    """The request is wrong in a way for which Docker has no status of its own, and answers 500."""
+
+
 STATUSES = (
+    (Unclassified, HTTPStatus.INTERNAL_SERVER_ERROR),
     (Unsupported, HTTPStatus.NOT_IMPLEMENTED),
     (TooLarge, 413),
     (Invalid, HTTPStatus.BAD_REQUEST),

@@ -32,7 +32,7 @@ class DockerSwarm:
     has_left: bool = False
     """Whether `swarm leave` has emptied the cluster, and neither `init` nor a service followed."""
     posted: str = "{}"
-    """The swarm's settings as JSON. They have no effect."""
+    """The swarm's settings and its ingress network as JSON. Only Docker's API reads them."""
     tokens: tuple[ShownToken, ...] = ()
     lock_id: str = ""
     """The id of the unlock key, if the cluster was locked through Docker's API."""

@@ -1,6 +1,6 @@
 """Parse constraints and preferences, which Compose files and Docker's API write as strings.
 
-Each function raises `ValueError` with a sentence for users.
+Errors are `ValueError` with a sentence for users.
 """
 
 import re
@@ -10,6 +10,7 @@ from meshswarm.model.service import Comparison, Constraint
 
 _CONSTRAINT = re.compile(r"\s*([^\s=!]+)\s*(==|!=)\s*(.*?)\s*")
 _CONSTRAINT_VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
+_ANY_KEY = re.compile(r"[a-z_][a-z0-9\-_.]+", re.IGNORECASE)
 _CONSTRAINT_KEYS = (
     "node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch",
 )  # fmt: skip
@@ -35,6 +36,17 @@ def constraint(text: str) -> Constraint:
     if known == "node.ip":
         value = _network(value)
     return Constraint(key=known, comparison=Comparison(comparison), value=value)
+
+
+def unmet_constraint(text: str) -> Constraint | None:
+    """Return a constraint that `constraint` refuses only for its key or address; else None.
+
+    Swarm accepts such a constraint, and no node meets it.
+    """
+    found = _CONSTRAINT.fullmatch(text)
+    if found and _ANY_KEY.fullmatch(found[1]) and _CONSTRAINT_VALUE.fullmatch(found[3]):
+        return Constraint(key=found[1].lower(), comparison=Comparison(found[2]), value=found[3])
+    return None
 
 
 def _network(text: str) -> str:

@@ -69,10 +69,39 @@ async def test_networks_of_a_deploy_are_listed_once_beside_those_of_the_engine(
     spec = service_spec("shop_web", replicas=0, networks=(NetworkUse(name="shop_default"),))
     async with api(tmp_path) as (manager, http):
         await manager.propose(PutService(spec=spec))
-        assert ["shop_default", "bridge"] == await names(http)
-        assert ["shop_default"] == await names(http, scope=["swarm"])
+        assert ["ingress", "shop_default", "bridge"] == await names(http)
+        assert ["ingress", "shop_default"] == await names(http, scope=["swarm"])
         await http.delete("/services/shop_web")
-        assert ["bridge"] == await names(http), "the engine's network outlives it for a while"
+        # The engine's network outlives the service for a while.
+        assert ["ingress", "bridge"] == await names(http)
+
+
+async def test_there_is_one_ingress_network_which_can_be_replaced(tmp_path):
+    own = {"Name": "door", "Driver": "overlay", "Ingress": True}
+    web = {
+        "Name": "web",
+        "TaskTemplate": {"ContainerSpec": {"Image": "web"}},
+        "EndpointSpec": {"Ports": [{"TargetPort": 80}]},
+    }
+    steps = [
+        ("POST", "/networks/create", own, 409, "is already present"),
+        ("POST", "/services/create", web, 201, ""),
+        ("DELETE", "/networks/ingress", None, 400, "service web depends on it"),
+        ("DELETE", "/services/web", None, 200, ""),
+        ("DELETE", "/networks/ingress", None, 204, ""),
+        ("GET", "/networks/ingress", None, 404, "not found"),
+        ("POST", "/services/create", web, 400, "no ingress network is present"),
+        ("POST", "/networks/create", own, 201, ""),
+        ("GET", "/networks/door", None, 200, '"Ingress":true'),
+        ("POST", "/services/create", web, 201, ""),
+    ]
+    async with api(tmp_path) as (_, http):
+        row = (await http.get("/networks/ingress")).json()
+        assert ("overlay", "swarm", True) == (row["Driver"], row["Scope"], row["Ingress"])
+        for verb, path, body, status, words in steps:
+            answer = await http.request(verb, path, json=body)
+            assert (status, True) == (answer.status_code, words in answer.text), answer.text
+        assert "Ingress" not in (await http.get("/swarm")).json()
 
 
 async def test_roles_and_stacks_hold(tmp_path):
@@ -91,10 +120,11 @@ async def test_roles_and_stacks_hold(tmp_path):
             ("POST", "/services/create", WEB | {"Name": "bank_web"}),
             ("POST", "/configs/create", {"Name": "bank_motd", "Data": "YQ=="}),
             ("DELETE", "/services/web", None),
+            ("DELETE", "/networks/ingress", None),
         ]
         for name, access, expected in (
-            ("anna", Access(role=AccessRole.VIEW), [200] + [403] * 8),
-            ("ben", shop, [200, 200, 201, 201] + [403] * 5),
+            ("anna", Access(role=AccessRole.VIEW), [200] + [403] * 9),
+            ("ben", shop, [200, 200, 201, 201] + [403] * 6),
         ):
             client = await new_client(manager, name, access)
             token = await new_secret(manager, client, CredentialKind.TOKEN)

@@ -13,7 +13,7 @@ from meshswarm.api.docker.specs.names import file_id, network_id
 from meshswarm.api.docker.specs.shape import SECOND, SERVICE, with_defaults
 from meshswarm.api.docker.swarm_networks import declaration
 from meshswarm.api.exchange import Unsupported
-from meshswarm.errors import Invalid, NotFound
+from meshswarm.errors import Invalid
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.network import NetworkMode, NetworkUse, Port
@@ -285,13 +285,11 @@ def with_port(mode="vip", name="web"):
         (with_container(Image="web::"), "not a valid repository/tag"),
         (plain(Runtime="plugin"), "Runtime must be one of container"),
         (plain(Networks=[{"Target": "front"}]), "network front not found"),
-        (plain(Networks=[{"Target": "host"}, {"Target": "back"}]), "does not go with others"),
         (plain(Placement={"Constraints": ["disk"]}), "is not a constraint"),
         (plain(Resources={"Limits": {"MemoryBytes": 5}}), "invalid memory value"),
         (plain() | {"Mode": {"Global": {}, "GlobalJob": {}}}, "only one service mode"),
         (plain() | {"UpdateConfig": {"MaxFailureRatio": 2}}, "must be from 0 to 1"),
         (with_container(Env=["A={{.Task.Nothing}}"]), "there is no placeholder"),
-        (with_container(Mounts=[{"Source": "a", "Target": "/a"}]), "must be an absolute path"),
         (with_container(Configs=[{"ConfigName": "motd", "File": FILE}]), "config not found: motd"),
         (with_container(DNSConfig={"Nameservers": ["dns"]}), "is not an IP address"),
         (with_port("dnsrr"), "does not go with dnsrr"),
@@ -299,7 +297,7 @@ def with_port(mode="vip", name="web"):
     ],
 )
 def test_what_cannot_run_is_refused(posted, words):
-    with pytest.raises((Invalid, NotFound), match=words):
+    with pytest.raises(Invalid, match=words):
         created(posted, created(with_port(name="first")))
 
 
@@ -310,6 +308,7 @@ def test_what_cannot_run_is_refused(posted, words):
         (plain(Placement={"Platforms": [{"OS": "a"}, {"OS": "b"}]}), "n1 has none of them"),
         (with_container(Mounts=[{"Type": "volume", "Target": "data"}]), "tasks will fail"),
         (with_container(Privileges={"CredentialSpec": {"File": "a"}}), "CredentialSpec"),
+        (plain(Networks=[{"Target": "host"}, {"Target": "back"}]), "others have no effect"),
     ],
 )
 def test_what_has_no_effect_gets_a_warning(posted, words):

@@ -82,7 +82,7 @@ def test_filters_choose_tasks(given, expected):
 
 def test_proxies_and_scrapers_find_addresses_and_ports():
     task = row("ready")
-    (attachment,) = task["NetworksAttachments"]
+    _, attachment = task["NetworksAttachments"]
     assert network_id("shop_default") == attachment["Network"]["ID"]
     assert ["10.208.22.1/20"] == attachment["Addresses"]
     port = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 32768, "PublishMode": "host"}
@@ -90,6 +90,41 @@ def test_proxies_and_scrapers_find_addresses_and_ports():
     assert "c1" == task["Status"]["ContainerStatus"]["ContainerID"]
     virtual = {"NetworkID": network_id("shop_default"), "Addr": "10.208.20.1/20"}
     assert [virtual] == service_row(VIEW, WEB)["Endpoint"]["VirtualIPs"]
+
+
+def in_ingress(*, first=NodeState.READY, labels=(), networks=()):
+    """Return the addresses in `ingress`: the service's, then those of three tasks."""
+    nodes = [
+        evolve(N1, address="192.0.2.1:4747", state=first),
+        evolve(N2, address="[fd00::2]:4747"),
+    ]
+    port = Port(target=80, published=8080, is_ingress=True)
+    web = builders.service("web", ports=(port,), networks=networks)
+    web = evolve(web, spec=evolve(web.spec, labels=dict(labels)))
+    rows = [
+        builders.task(web, 1, N2),
+        builders.task(web, 2, N2, health=Health.STARTING),
+        builders.task(web, 3, N2, TaskState.FAILED),
+    ]
+    view, key = builders.view(nodes, [web], rows), network_id("ingress")
+    virtual = service_row(view, web)["Endpoint"].get("VirtualIPs", ())
+    shown = (json.loads(TaskWriter(view).text(one)).get("NetworksAttachments", ()) for one in rows)
+    return [one["Addr"] for one in virtual if one["NetworkID"] == key] + [
+        one.get("Addresses") for each in shown for one in each if one["Network"]["ID"] == key
+    ]
+
+
+def test_the_addresses_in_ingress_are_those_of_nodes_that_answer():
+    assert ["192.0.2.1/32", ["fd00::2/128"], None, None] == in_ingress()
+    assert "fd00::2/128" == in_ingress(first=NodeState.DOWN)[0]
+    assert [] == in_ingress(networks=(NetworkUse(name="closed", internal=True),))
+
+
+def test_traefik_gets_the_address_of_a_node_only_for_a_published_port_and_no_other_network():
+    label = "traefik.http.services.web.loadbalancer.server.port"
+    assert in_ingress() == in_ingress(labels={label: "8080"})
+    assert [] == in_ingress(labels={label: "80"})
+    assert [] == in_ingress(labels={label: "8080"}, networks=(NetworkUse(name="front"),))
 
 
 def test_a_task_runs_only_once_it_is_healthy():

@@ -16,6 +16,7 @@ from meshswarm.api import connections, exchange, tcp_port
 from meshswarm.api.dashboard import children, deploy, live, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.docker import bodies, filters, logs
+from meshswarm.api.docker.specs import templates
 from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.autoscale.fan_out import MAX_QUESTIONS, ROUND_S
 from meshswarm.cluster.http_tunnels import MAX_TUNNELS
@@ -277,8 +278,18 @@ LIMITS = {
         Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
     ),
     "Docker's API": (
-        Limit("Size of a request for the swarm", _size(exchange.MAX_BODY_BYTES), "Status 413"),
+        Limit("Size of a request for the swarm", _size(exchange.MAX_BODY_BYTES), "Status 500"),
         Limit("Values in such a request", _number(bodies.MAX_ITEMS), "Status 400"),
+        Limit(
+            "Template actions in one value of a service",
+            _number(templates.MAX_TEMPLATE_ACTIONS),
+            "Status 400",
+        ),
+        Limit(
+            "Characters in such an action, or in its result",
+            _number(templates.MAX_TEMPLATE_CHARACTERS),
+            "Status 400",
+        ),
         Limit(
             "Characters in a swarm's settings, or in a node's labels",
             _number(docker_swarm.MAX_SETTINGS_CHARACTERS),

@@ -15,7 +15,7 @@ from typing import Any
 from attrs import frozen
 from starlette.requests import Request
 
-from meshswarm.api.exchange import body_of
+from meshswarm.api.exchange import MAX_BODY_BYTES, body_of
 from meshswarm.errors import Invalid
 
 Json = dict[str, Any]
@@ -46,9 +46,11 @@ class Kept:
 LABELS = MapOf(str)
 
 
-async def json_of(request: Request, shape: Mapping[str, object]) -> tuple[Json, list[str]]:
+async def json_of(
+    request: Request, shape: Mapping[str, object], most_bytes: int = MAX_BODY_BYTES
+) -> tuple[Json, list[str]]:
     """Return the request's body in this shape, and the paths of its unknown fields."""
-    return conformed(decoded(request, await body_of(request)), shape)
+    return conformed(decoded(request, await body_of(request, most_bytes)), shape)
 
 
 def decoded(request: Request, body: bytes) -> object:

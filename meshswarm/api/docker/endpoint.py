@@ -8,7 +8,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.api.access import LOOKING, caller_of
-from meshswarm.api.exchange import backend_of, refusal
+from meshswarm.api.exchange import TooLarge, Unclassified, backend_of, refusal
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.model.access import AccessRole, Need
@@ -37,6 +37,8 @@ def endpoint(methods: str, path: str, handler: Handler) -> Route:
             if path.startswith(_OF_A_SWARM):
                 check_active(backend_of(request).view)
             response = await handler(request)
+        except TooLarge as error:  # Docker's own limit is that of a message to its manager
+            response = refusal(Unclassified(error.message))
         except MeshswarmError as error:
             response = refusal(error)
         for name, value in HEADERS.items():

@@ -20,6 +20,7 @@ from meshswarm.api.docker.query import object_version, out_of_sequence
 from meshswarm.api.docker.replies import head, list_reply, reply
 from meshswarm.api.docker.specs.names import TEMPLATING, file_id
 from meshswarm.api.docker.specs.shape import DRIVER
+from meshswarm.api.exchange import MAX_BODY_BYTES
 from meshswarm.client import Client
 from meshswarm.cluster.client_needs import TABLE_NEEDS
 from meshswarm.errors import Conflict, Invalid
@@ -32,6 +33,9 @@ from meshswarm.store.view import Table, View
 
 IDS_IN_A_TURN = 500
 """How many ids a search computes before the manager's other work gets a turn."""
+
+_IN_BASE64 = MAX_BODY_BYTES * 4 // 3
+"""Docker applies its limit for a request after it has decoded the content."""
 
 _SHAPE = {"Name": str, "Labels": LABELS, "Data": str, "Driver": DRIVER, "Templating": DRIVER}
 _NAME = re.compile(r"[a-zA-Z0-9]([-_.a-zA-Z0-9]{0,62}[a-zA-Z0-9])?")
@@ -57,7 +61,8 @@ class Files:
     async def search(self, request: Request) -> Response:
         """Answer with the files that pass the filters."""
         view = await self._state(request)
-        filters = filters_of(request, ("id", "name", "names", "label"))
+        exact = ("names",) if self.kind is FileKind.SECRET else ()
+        filters = filters_of(request, ("id", "name", "label", *exact))
         return list_reply(request, self._rows(view, filters))
 
     def _rows(self, view: View, filters: Filters) -> Iterator[Json | None]:
@@ -78,7 +83,7 @@ class Files:
     async def create(self, request: Request) -> Response:
         """Create a file."""
         client = client_for(request)
-        posted, _ = await json_of(request, _SHAPE)
+        posted, _ = await json_of(request, _SHAPE, _IN_BASE64)
         name, data, noun = posted.get("Name", ""), _data_of(posted), self.kind.value
         if not _NAME.fullmatch(name):
             raise Invalid(
@@ -90,6 +95,8 @@ class Files:
         labels = _labels_of(posted)
         if TEMPLATING in labels:
             await asyncio.to_thread(_check_template, labels[TEMPLATING], data)
+        if name.lower() in map(str.lower, self._table(await self._state(request))):
+            raise Conflict(f"{noun} {name} already exists")
         command = await self._put(client, name, data, labels, Version(0))
         try:
             await client.propose(command)
@@ -110,7 +117,7 @@ class Files:
         labels |= {key: text for key, text in row.labels.items() if key == TEMPLATING}
         same = _relabelled(row, labels, version)
         asked = await self._put(client, row.name, data, labels, version) if data else same
-        if posted.get("Name", row.name) != row.name or _content(asked) != _content(same):
+        if posted.get("Name") != row.name or _content(asked) != _content(same):
             raise Invalid(
                 "only updates to Labels are allowed",
                 hint=f"use a new name, or `meshswarm {self.kind.value} update {row.name} FILE`",
@@ -172,7 +179,8 @@ def _data_of(posted: Json) -> bytes:
     if posted.get("Driver"):
         raise Invalid("drivers for secrets are not supported", hint="store the content itself")
     try:
-        data = base64.b64decode(posted.get("Data", ""), validate=True)
+        lines = posted.get("Data", "")
+        data = base64.b64decode(lines.replace("\r", "").replace("\n", ""), validate=True)
     except ValueError:
         raise Invalid("invalid JSON: Data must be in base64") from None
     return data

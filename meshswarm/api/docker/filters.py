@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from attrs import frozen
 from starlette.requests import HTTPConnection
 
+from meshswarm.api.exchange import Unclassified
 from meshswarm.errors import Invalid
 
 MAX_VALUES = 2_000
@@ -43,13 +44,24 @@ class Filters:
                 return False
         return True
 
-    def check_values(self, key: str, known: Collection[str]) -> None:
-        """Raise `Invalid` if the key has a value that is not known."""
+    def with_words(self, key: str, known: Collection[str]) -> "Filters":
+        """Return the filters with the key's values in lower case, and without empty ones.
+
+        Raises `Unclassified` for an unknown value, as Swarm does for roles and states.
+        """
+        words = tuple(value.lower() for value in self[key] if value)
+        others = {name: values for name, values in self.given.items() if name != key}
+        filters = Filters(others | ({key: words} if words else {}))
+        filters.check_values(key, known, Unclassified)
+        return filters
+
+    def check_values(
+        self, key: str, known: Collection[str], error: type[Invalid] = Invalid
+    ) -> None:
+        """Raise the error if the key has a value that is not known."""
         for value in self[key]:
             if value not in known:
-                raise Invalid(
-                    f"invalid {key} filter: {value[:80]!r}", hint=f"use {', '.join(known)}"
-                )
+                raise error(f"invalid {key} filter: {value[:80]!r}", hint=f"use {', '.join(known)}")
 
 
 def filters_of(request: HTTPConnection, known: Collection[str]) -> Filters:

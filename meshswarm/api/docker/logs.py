@@ -16,7 +16,7 @@ from meshswarm.api.docker.query import flag, instant_ms
 from meshswarm.api.docker.replies import time_text
 from meshswarm.api.docker.services import named_service
 from meshswarm.api.docker.tasks import named_task
-from meshswarm.api.exchange import backend_of
+from meshswarm.api.exchange import Unclassified, backend_of
 from meshswarm.errors import Invalid, MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.node import NodeState
@@ -72,8 +72,8 @@ class _Logs(StreamingResponse):
         if not self._streams:
             raise Invalid("Bad parameters: you must choose at least one stream")
         tail = request.query_params.get("tail") or "all"
-        if not re.fullmatch(r"all|-?[0-9]{1,9}", tail):
-            raise Invalid('tail value must be a positive integer or "all"')
+        if not re.fullmatch(r"all|[0-9]{1,18}", tail):
+            raise Unclassified('tail value must be a positive integer or "all"')
         self._tail = int(tail) if tail.isdecimal() else None
         self._since_ms = instant_ms(request, "since")
         self._follows, self._is_raw = flag(request, "follow"), bool(spec.options.get("tty"))

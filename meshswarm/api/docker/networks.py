@@ -9,17 +9,19 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshswarm.api.access import caller_of
+from meshswarm.api.docker import ingress
 from meshswarm.api.docker import swarm_networks as ours
 from meshswarm.api.docker.bodies import Json, conformed, decoded, unknown_fields
 from meshswarm.api.docker.endpoint import check_active, client_for, endpoint, state_for
 from meshswarm.api.docker.engine import USING_THE_ENGINE, engine_of
 from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.passing_on import passed_on, target_of
+from meshswarm.api.docker.query import strict_flag
 from meshswarm.api.docker.replies import list_reply, reply
 from meshswarm.api.docker.specs.names import STACK_LABEL, network_id
 from meshswarm.api.docker.swarm_networks import SwarmNetwork
-from meshswarm.api.exchange import backend_of, body_of
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.api.exchange import Unclassified, backend_of, body_of
+from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.store.docker_commands import DeclareNetwork, RemoveNetwork
 from meshswarm.store.docker_swarm_rows import is_swarm_active
 
@@ -37,7 +39,7 @@ _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 async def list_networks(request: Request) -> Response:
     """Answer with the cluster's networks; for admins, also with the engine's."""
     networks, filters = _networks(request), filters_of(request, FILTERS)
-    filters.check_values("type", ("custom", "builtin"))
+    filters.check_values("type", ("custom", "builtin"), Unclassified)
     filters.check_values("dangling", _BOOLEANS)
     view = backend_of(request).view
     used = {use.name for one in view.services.values() for use in one.spec.task.networks}
@@ -45,7 +47,7 @@ async def list_networks(request: Request) -> Response:
 
     def rows() -> Iterator[Json | None]:
         for one in networks.values():
-            passes = _passes(one, filters, is_used=one.name in used)
+            passes = _passes(one, filters, is_used=one.name in used or one.is_ingress)
             yield ours.network_row(view, one) if passes else None
         for row in of_engine:
             # Also after its removal from the cluster, while its last containers stop. Otherwise
@@ -73,19 +75,31 @@ def _is_in(part: str, name: str) -> bool:
     return part in f"^{name}$"
 
 
-async def _of_engine(request: Request) -> list[Json]:
+async def refuse_local(request: Request, target: str) -> None:
+    """Raise `Denied` if a service's network is one of the manager's engine."""
+    for row in await _of_engine(request, "/networks"):
+        if target in (row["Name"], row["Id"]) and MADE_FOR not in (row.get("Labels") or {}):
+            raise Denied(
+                f"The network {row['Name']} cannot be used with services. Only networks scoped to "
+                "the swarm can be used, such as those created with the overlay driver."
+            )
+
+
+async def _of_engine(request: Request, path: str = "") -> list[Json]:
+    """Return the engine's list at this path, or at that of the request. Only admins get one."""
     if not caller_of(request).access.role.includes(USING_THE_ENGINE.role):
         return []
     engine = engine_of(request)
     if not await engine.version():  # a manager need not have an engine
         return []
-    rows: list[Json] = await engine.ask((await target_of(request, engine)).decode())
+    rows: list[Json] = await engine.ask(path or (await target_of(request, engine)).decode())
     return rows or []
 
 
 async def inspect_network(request: Request) -> Response:
     """Answer with one network. With `scope=swarm`, Docker's predefined ones count too."""
     network, text = _named(request), request.path_params["id"]
+    strict_flag(request, "verbose")
     scope = request.query_params.get("scope", "")
     mode = ours.MODES.get(text) or (ours.MODES.get(network_id(text)) if scope == "swarm" else None)
     if mode is not None:
@@ -104,13 +118,19 @@ async def create_network(request: Request) -> Response:
     is_ours = posted.get("Driver") == "overlay" or posted.get("Scope") == "swarm"
     # `docker stack deploy` may take over a stack, with the networks that its services have.
     takes_over = is_ours and STACK_LABEL in posted.get("Labels", {})
-    if name in taken and not takes_over:
+    if name in taken and (taken[name].is_ingress or posted.get("Ingress") or not takes_over):
         raise Conflict(f"network with name {name} already exists")
     if not is_ours:
         return await passed_on(request, body)
     client, declared = client_for(request), ours.declaration(posted)
-    check_active(await state_for(request))
-    await client.propose(DeclareNetwork(network=declared))
+    view = await state_for(request)
+    check_active(view)
+    if not posted.get("Ingress"):
+        await client.propose(DeclareNetwork(network=declared))
+    elif present := ours.ingress_network(view):
+        raise Conflict(f"ingress network ({network_id(present.name)}) is already present")
+    else:
+        await client.propose(ingress.replacement(view, posted))
     warnings = [*unknown_fields(unknown), *SwarmNetwork(declared.use, 0, declared).warnings]
     if posted.get("Attachable"):
         warnings.append("containers can join this network only on nodes that run a task in it")
@@ -122,7 +142,11 @@ async def remove_network(request: Request) -> Response:
     network = _named(request)
     if network is None:
         return await _to_engine(request)
-    await client_for(request).propose(RemoveNetwork(name=network.name))
+    client = client_for(request)
+    if network.is_ingress:
+        await client.propose(ingress.replacement(await state_for(request), None))
+    else:
+        await client.propose(RemoveNetwork(name=network.name))
     return Response(status_code=204)
 
 

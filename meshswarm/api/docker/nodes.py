@@ -38,8 +38,8 @@ async def list_nodes(request: Request) -> Response:
     """Answer with the nodes that pass the filters."""
     view = await state_for(request)
     filters = filters_of(request, ("id", "name", "label", "node.label", "role", "membership"))
-    filters.check_values("role", ROLES)
-    filters.check_values("membership", ("accepted", "pending"))
+    filters = filters.with_words("role", ROLES)
+    filters = filters.with_words("membership", ("accepted", "pending"))
     leader = backend_of(request).manager.driver.core.leader
     nodes = view.sorted_nodes()
     rows = (node_json(view, one, leader) if _passes(view, one, filters) else None for one in nodes)
@@ -69,10 +69,10 @@ async def update_node(request: Request) -> Response:
     client = client_for(request, CHANGING_NODES)
     spec, _ = await json_of(request, SPEC)
     version, view = object_version(request, "node"), await state_for(request)
-    node = _named(request, view)
     for key in ("Role", "Availability"):
         if key not in spec:
             raise Invalid(f'invalid {key}: ""', hint="post the node's whole spec")
+    node = _named(request, view)
     if version != node.version:
         raise out_of_sequence()
     role = NodeRole(spec["Role"])

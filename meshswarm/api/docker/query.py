@@ -7,11 +7,22 @@ from starlette.requests import HTTPConnection
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.ids import Version
 
+_TRUE = ("1", "t", "T", "true", "True", "TRUE")
+_FALSE = ("", "0", "f", "F", "false", "False", "FALSE")
+
 
 def flag(request: HTTPConnection, name: str) -> bool:
     """Return whether the parameter is set. Any word counts as true, except the usual ones."""
     value = request.query_params.get(name, "").strip().lower()
     return value not in ("", "0", "no", "false", "none")
+
+
+def strict_flag(request: HTTPConnection, name: str) -> bool:
+    """Return a parameter for which Docker accepts only the words of Go's `ParseBool`."""
+    text = request.query_params.get(name, "")
+    if text not in (*_TRUE, *_FALSE):
+        raise Invalid(f"invalid value for {name}: {text[:40]}", hint="use true or false")
+    return text in _TRUE
 
 
 def object_version(request: HTTPConnection, noun: str) -> Version:

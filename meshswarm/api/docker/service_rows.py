@@ -1,6 +1,7 @@
 """Show a service as Docker's `Service`. Pure."""
 
 from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.ingress import Ingress
 from meshswarm.api.docker.replies import head, time_text
 from meshswarm.api.docker.specs.changes import history_of, shown_spec, wording_for
 from meshswarm.api.docker.specs.names import network_id
@@ -25,11 +26,11 @@ UPDATE_STATES = {
 """Docker's name for each phase, and the message if the rollout has none."""
 
 
-def service_row(view: View, service: Service) -> Json:
-    """Return the service without `ServiceStatus`."""
+def service_row(view: View, service: Service, ingress: Ingress | None = None) -> Json:
+    """Return the service without `ServiceStatus`. The rows of a list share one `ingress`."""
     spec = shown_spec(view, service)
     row = head(service.id, service.version, service.created_at_ms, service.updated_at_ms)
-    row |= {"Spec": spec, "Endpoint": _endpoint(view, service, spec)}
+    row |= {"Spec": spec, "Endpoint": _endpoint(view, service, spec, ingress or Ingress(view))}
     if (history := history_of(view, service)) and history.previous:
         previous = docker_spec(view, history.previous)
         row["PreviousSpec"] = reworded(previous, history.previous_wording)
@@ -68,7 +69,7 @@ def service_status(view: View, service: Service) -> Json:
     }
 
 
-def _endpoint(view: View, service: Service, spec: Json) -> Json:
+def _endpoint(view: View, service: Service, spec: Json, ingress: Ingress) -> Json:
     task = service.spec.task
     endpoint: Json = {"Spec": spec.get("EndpointSpec", {})}
     if task.ports:
@@ -85,6 +86,9 @@ def _endpoint(view: View, service: Service, spec: Json) -> Json:
         for row in rows
         if row is not None and (address := row.services.get(service.id))
     ]
+    entrance = ingress.has(service.spec, task) and ingress.virtual_address(service.spec)
+    if entrance and ingress.network:
+        addresses.insert(0, {"NetworkID": network_id(ingress.network.name), "Addr": entrance})
     if addresses and service.spec.endpoint_mode is EndpointMode.VIP:
         endpoint["VirtualIPs"] = addresses
     return endpoint

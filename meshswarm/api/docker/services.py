@@ -1,7 +1,8 @@
 """Create, list, inspect, update and remove services."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -9,16 +10,19 @@ from starlette.responses import Response
 from meshswarm.api.docker.bodies import Json, json_of, unknown_fields
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for, version_of
 from meshswarm.api.docker.filters import Filters, filters_of
+from meshswarm.api.docker.ingress import Ingress
 from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.query import flag, object_version, out_of_sequence
+from meshswarm.api.docker.networks import refuse_local
+from meshswarm.api.docker.query import object_version, out_of_sequence, strict_flag
 from meshswarm.api.docker.registry_auth import take_login
 from meshswarm.api.docker.replies import list_reply, reply
 from meshswarm.api.docker.service_rows import service_row, service_status, shown_labels
 from meshswarm.api.docker.specs import changes
 from meshswarm.api.docker.specs.shape import SERVICE, with_defaults
+from meshswarm.api.exchange import Unclassified
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.ids import digest_id
-from meshswarm.model.service import Mode, Service
+from meshswarm.model.service import Service
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.handlers.cron_services import job_beside
 from meshswarm.store.view import View
@@ -33,11 +37,11 @@ async def list_services(request: Request) -> Response:
     """Answer with the services that pass the filters."""
     view = await state_for(request)
     filters = filters_of(request, ("id", "name", "label", "mode", "runtime"))
-    filters.check_values("mode", [mode.value for mode in Mode])
-    return list_reply(request, _rows(view, filters, with_status=flag(request, "status")))
+    return list_reply(request, _rows(view, filters, with_status=strict_flag(request, "status")))
 
 
 def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json | None]:
+    ingress = Ingress(view)
     for service in view.sorted_services():
         if not (
             not _is_run_of_listed(view, service)
@@ -48,10 +52,9 @@ def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json |
             and ("label" not in filters or filters.labelled(shown_labels(view, service)))
         ):
             yield None
-        elif with_status:
-            yield service_row(view, service) | {"ServiceStatus": service_status(view, service)}
         else:
-            yield service_row(view, service)
+            status = {"ServiceStatus": service_status(view, service)} if with_status else {}
+            yield service_row(view, service, ingress) | status
 
 
 def _is_run_of_listed(view: View, service: Service) -> bool:
@@ -63,9 +66,9 @@ def _is_run_of_listed(view: View, service: Service) -> bool:
 
 async def inspect_service(request: Request) -> Response:
     """Answer with one service."""
-    view = await state_for(request)
+    view, wants_defaults = await state_for(request), strict_flag(request, "insertDefaults")
     row = service_row(view, named_service(request, view))
-    if flag(request, "insertDefaults"):
+    if wants_defaults:
         row["Spec"] = with_defaults(row["Spec"])
     return reply(row)
 
@@ -76,7 +79,8 @@ async def create_service(request: Request) -> Response:
     posted, unknown = await json_of(request, SERVICE)
     name = posted.setdefault("Name", f"service-{digest_id(os.urandom(8))[:8]}")
     view = await state_for(request)
-    command, warnings = changes.creation(view, posted)
+    async with _naming_local_networks(request):
+        command, warnings = changes.creation(view, posted)
     if name.lower() in map(str.lower, view.service_ids):  # DNS cannot tell them apart
         raise changes.name_taken(name)
     warnings += await take_login(request, view, command)
@@ -97,8 +101,15 @@ async def update_service(request: Request) -> Response:
     version = object_version(request, "service")
     goes_back = request.query_params.get("rollback", "")
     if goes_back not in ("", "none", "previous"):
-        raise Invalid(f"unrecognized rollback option {goes_back[:40]}")
+        raise Unclassified(f"unrecognized rollback option {goes_back[:40]}", hint="use previous")
+    login_from = request.query_params.get("registryAuthFrom", "")
+    if login_from not in ("", "spec", "previous-spec"):
+        raise Invalid(
+            f"invalid registryAuthFrom {login_from[:40]!r}", hint="use spec, previous-spec"
+        )
     posted, unknown = await json_of(request, SERVICE)
+    if "ContainerSpec" not in posted.get("TaskTemplate", {}):
+        raise Invalid("TaskTemplate.ContainerSpec is missing", hint="post the service's whole spec")
     view = await state_for(request)
     service = named_service(request, view)
     if service.version != version:
@@ -106,7 +117,8 @@ async def update_service(request: Request) -> Response:
     if goes_back == "previous":
         command, warnings = changes.rollback(view, service), list[str]()
     else:
-        command, warnings = changes.update(view, service, posted, version_of(request))
+        async with _naming_local_networks(request):
+            command, warnings = changes.update(view, service, posted, version_of(request))
     warnings += await take_login(request, view, command)
     try:
         await client.propose(command)
@@ -115,6 +127,16 @@ async def update_service(request: Request) -> Response:
             raise out_of_sequence() from None
         raise
     return reply({"Warnings": unknown_fields(unknown) + warnings or None})
+
+
+@asynccontextmanager
+async def _naming_local_networks(request: Request) -> AsyncIterator[None]:
+    """Give the reason if a network is unknown to the swarm because it is the engine's."""
+    try:
+        yield
+    except changes.UnknownNetwork as error:
+        await refuse_local(request, error.target)
+        raise
 
 
 async def remove_service(request: Request) -> Response:

@@ -12,7 +12,7 @@ from meshswarm.api.access import caller_of
 from meshswarm.api.backend import Backend
 from meshswarm.api.docker.bodies import Json, json_of
 from meshswarm.api.docker.endpoint import check_active, client_for, endpoint, state_for
-from meshswarm.api.docker.query import flag, object_version, out_of_sequence
+from meshswarm.api.docker.query import flag, object_version, out_of_sequence, strict_flag
 from meshswarm.api.docker.replies import encoded, reply
 from meshswarm.api.docker.swarm_json import (
     INIT,
@@ -45,6 +45,11 @@ NO_TOKEN = "NO-TOKEN-YET-run-docker-swarm-join-token-with--rotate"
 """Stands for a token that does not exist: a mere look must not let hosts join."""
 
 NO_ADDRESS = "NO-TOKEN-since-no-manager-has-an-address"
+
+_LAST_NODE = (
+    "Removing the last manager erases all services, secrets, configs and networks. Use `--force` "
+    "to ignore this message."
+)
 
 
 async def inspect_swarm(request: Request) -> Response:
@@ -103,6 +108,8 @@ async def update_swarm(request: Request) -> Response:
     """Replace the swarm's settings, its tokens or its unlock key."""
     client = client_for(request, CHANGING_THE_SWARM)
     spec, _ = await json_of(request, SPEC)
+    roles = [role for role in NodeRole if strict_flag(request, f"rotate{role.value.title()}Token")]
+    rotates_key = strict_flag(request, "rotateManagerUnlockKey")
     view = await state_for(request)
     check_active(view)
     if object_version(request, "swarm") != swarm_version(view):
@@ -112,10 +119,9 @@ async def update_swarm(request: Request) -> Response:
     if _rotations(spec) not in (0, _rotations(posted.get("Spec", {}))):
         raise no_authority("there is no root certificate to rotate")
     row = evolve(row, posted=encoded(posted | {"Spec": kept_spec(spec)}))
-    roles = [role for role in NodeRole if flag(request, f"rotate{role.value.title()}Token")]
     is_locked, wanted = bool(view.cluster_locks), _wants_lock(spec)
     locks = is_locked if wanted is None else wanted
-    needs_key = locks and (not is_locked or flag(request, "rotateManagerUnlockKey"))
+    needs_key = locks and (not is_locked or rotates_key)
     await _put(request, view, row, roles, os.urandom(UNLOCK_KEY_BYTES) if needs_key else None)
     if is_locked and not locks:
         await client.propose(UnlockCluster())
@@ -166,13 +172,12 @@ async def leave_swarm(request: Request) -> Response:
     view = await state_for(request)
     if not is_swarm_active(view):
         raise Unavailable("This node is not part of a swarm")
-    # With several nodes the store refuses, and not with 503: docker-py takes that for success.
-    if not flag(request, "force") and count_nodes(view) <= 1:
+    if not flag(request, "force"):
         raise Unavailable(
             "You are attempting to leave the swarm on a node that is participating as a manager. "
-            "Removing the last manager erases all services, secrets, configs and networks. Use "
-            "`--force` to ignore this message."
+            + (_LAST_NODE if count_nodes(view) <= 1 else "Use `meshswarm node leave`.")
         )
+    # With several nodes the store refuses, and not with 503: docker-py takes that for success.
     await client.propose(LeaveDockerSwarm())
     return Response()
 

@@ -7,6 +7,7 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.docker.bodies import COUNT, LABELS, Json, Kept, MapOf
 from meshswarm.api.docker.node_json import address_of
 from meshswarm.api.docker.replies import head
+from meshswarm.api.docker.swarm_networks import INGRESS
 from meshswarm.errors import Invalid
 from meshswarm.model.node import NodeRole
 from meshswarm.store.docker_swarm_rows import is_swarm_active, swarm_of
@@ -119,7 +120,7 @@ def cluster_json(view: View, cluster_id: str) -> Json:
     return {
         **head(cluster_id, swarm_version(view), born_ms, row.updated_at_ms or born_ms),
         **_DEFAULT_NETWORK,
-        **posted,
+        **{key: value for key, value in posted.items() if key != INGRESS},
         "Spec": {"Name": "default", **spec, "EncryptionConfig": lock},
         "TLSInfo": {},
         "RootRotationInProgress": False,

@@ -1,7 +1,6 @@
 """Show the networks of services as networks with the scope `swarm`, and read new ones. Pure."""
 
 import json
-import re
 from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
 
@@ -10,14 +9,21 @@ from attrs import frozen
 from meshswarm.api.docker.bodies import LABELS, Json, Kept
 from meshswarm.api.docker.lookup import find
 from meshswarm.api.docker.replies import encoded, head, time_text
-from meshswarm.api.docker.specs.names import network_id
-from meshswarm.errors import Denied, Invalid
+from meshswarm.api.docker.specs.names import check_name, network_id
+from meshswarm.errors import Conflict, Denied, Invalid
+from meshswarm.model.addresses import subnet_of
 from meshswarm.model.docker_objects import DeclaredNetwork
 from meshswarm.model.network import ENCRYPTED, NetworkMode, NetworkUse
+from meshswarm.store.docker_swarm_rows import swarm_of
 from meshswarm.store.view import View
 
 MODES = {network_id(mode.value): mode for mode in NetworkMode}
 """Docker's predefined networks by id. A service in one of them has a `network_mode`."""
+
+INGRESS = "Ingress"
+"""The key in a swarm's settings for the request that made its ingress network; null for none."""
+
+_USUAL_INGRESS = {"Name": "ingress", "Driver": "overlay", "Ingress": True}
 
 CREATE = {
     **dict.fromkeys(("Name", "Driver", "Scope"), str),
@@ -33,8 +39,6 @@ CREATE = {
     "Options": LABELS,
     "Labels": LABELS,
 }
-
-_NAME = re.compile(r"[a-zA-Z0-9][-_.a-zA-Z0-9]{0,127}")
 
 
 @frozen
@@ -54,6 +58,11 @@ class SwarmNetwork:
     def posted(self) -> Json:
         """The request that declared the network; empty if a deploy has made it."""
         return json.loads(self.declared.posted) if self.declared else {}
+
+    @property
+    def is_ingress(self) -> bool:
+        """Whether this network stands for the published ports."""
+        return bool(self.posted.get("Ingress"))
 
     @property
     def driver(self) -> str:
@@ -86,7 +95,19 @@ def swarm_networks(view: View) -> dict[str, SwarmNetwork]:
                 found[use.name] = SwarmNetwork(use, service.created_at_ms)
     for name, row in view.declared_networks.items():
         found[name] = SwarmNetwork(row.use, row.created_at_ms, row)
+    if ingress := ingress_network(view):
+        found.setdefault(ingress.name, ingress)
     return {network_id(name): found[name] for name in sorted(found)}
+
+
+def ingress_network(view: View) -> SwarmNetwork | None:
+    """Return the ingress network; None if it was removed, or a stack's network has its name."""
+    swarm = swarm_of(view)
+    posted = json.loads(swarm.posted).get(INGRESS, _USUAL_INGRESS)
+    if not posted or posted["Name"] in view.networks or posted["Name"] in view.declared_networks:
+        return None
+    row = declaration(posted)
+    return SwarmNetwork(row.use, swarm.created_at_ms, row)
 
 
 def network_of(view: View, use: NetworkUse) -> SwarmNetwork:
@@ -112,12 +133,15 @@ def predefined(mode: NetworkMode) -> SwarmNetwork:
 def declaration(posted: Json) -> DeclaredNetwork:
     """Return the network that a request creates. Only the driver `overlay` spans hosts."""
     name, driver = posted.get("Name", ""), posted.get("Driver", "bridge")
-    if network_id(name) in MODES or name == "default":
+    if name in ("host", "bridge"):
+        raise Conflict(f"network with name {name} already exists")
+    if name in ("none", "default"):
         raise Denied(f"{name} is a pre-defined network and cannot be created")
-    if not _NAME.fullmatch(name):
-        raise Invalid(f"invalid network name {name[:80]!r}", hint="use letters, digits, and -_.")
-    if posted.get("Ingress"):
-        raise Invalid("there is no ingress network: each node forwards published ports by itself")
+    check_name(name)
+    if posted.get("Ingress") and posted.get("Attachable"):
+        raise Invalid("ingress network cannot be attachable")
+    if posted.get("Ingress") and driver != "overlay":
+        raise Denied("an ingress network needs the driver overlay")
     ipam = posted.get("IPAM", {})
     if posted.get("ConfigOnly") or posted.get("ConfigFrom") or posted.get("EnableIPv4") is False:
         raise Invalid("a network for services needs IPv4, and cannot use ConfigOnly or ConfigFrom")
@@ -151,10 +175,19 @@ def _compose_range(posted: Json) -> Json:
             ip_address(posted[key]) if key == "Gateway" else ip_network(posted[key])
         except ValueError as error:
             raise Invalid(f"IPAM.Config.{key}: {error!s:.200}") from None
+    if {"Subnet", "Gateway"} <= posted.keys() and (
+        ip_address(posted["Gateway"]) not in ip_network(posted["Subnet"])
+    ):
+        raise Invalid(f"subnet {posted['Subnet']} does not contain gateway {posted['Gateway']}")
     return {_RANGE_KEYS[key]: value for key, value in posted.items()}
 
 
-def _ranges(view: View, use: NetworkUse) -> list[Json]:
+def _ranges(view: View, network: SwarmNetwork) -> list[Json]:
+    use = network.use
+    if network.is_ingress:  # the subnet in which nodes pass connections on to each other
+        wires = (node.description.wire for node in view.nodes.values())
+        pools = {wire.pool for wire in wires if wire.is_usable}
+        return [{"Subnet": subnet_of(pool, 0)} for pool in sorted(pools)]
     if (row := view.networks.get(use.name)) is not None:
         return [{"Subnet": row.subnet}]
     return [
@@ -170,7 +203,7 @@ def network_row(view: View, network: SwarmNetwork) -> Json:
     replace the network at each run.
     """
     use, posted = network.use, network.posted
-    ipam, ranges = posted.get("IPAM", {}), _ranges(view, use)
+    ipam, ranges = posted.get("IPAM", {}), _ranges(view, network)
     ranges += [one for one in ipam.get("Config", ()) if one not in ranges]
     return {
         "Name": use.name,
@@ -183,7 +216,7 @@ def network_row(view: View, network: SwarmNetwork) -> Json:
         "IPAM": {"Driver": "default", "Options": ipam.get("Options"), "Config": ranges},
         "Internal": use.internal,
         "Attachable": posted.get("Attachable", False),
-        "Ingress": False,
+        "Ingress": network.is_ingress,
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
         "Containers": {},
@@ -196,13 +229,14 @@ def attached_network(view: View, network: SwarmNetwork) -> Json:
     """Return the network as a task's `NetworksAttachments` show it."""
     use, driver, at_ms = network.use, {"Name": network.driver}, network.created_at_ms
     version = network.declared.version if network.declared else 0
-    subnets = [{"Subnet": one["Subnet"]} for one in _ranges(view, use) if "Subnet" in one]
+    subnets = [{"Subnet": one["Subnet"]} for one in _ranges(view, network) if "Subnet" in one]
     return head(network_id(use.name), version, at_ms, at_ms) | {
         "Spec": {
             "Name": use.name,
             "Labels": dict(use.labels),
             "DriverConfiguration": driver,
             "Internal": use.internal,
+            **({"Ingress": True} if network.is_ingress else {}),
             "Scope": "swarm",
         },
         "DriverState": driver,

@@ -9,16 +9,17 @@ from json.encoder import encode_basestring_ascii as quoted
 
 from attrs import frozen
 
+from meshswarm.api.docker.ingress import Ingress
 from meshswarm.api.docker.replies import encoded, time_text
 from meshswarm.api.docker.specs.wording import reworded
 from meshswarm.api.docker.specs.writing import task_template
-from meshswarm.api.docker.swarm_networks import attached_network, network_of
+from meshswarm.api.docker.swarm_networks import SwarmNetwork, attached_network, network_of
 from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import PREFIX
-from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.network.endpoints import Standing, standing_of
 from meshswarm.store.view import View
 
 STATES = {state: state.label for state in TaskState} | {TaskState.LOST: "orphaned"}
@@ -29,6 +30,7 @@ DESIRED_STATES = (*STATES.values(), "allocated", "remove")
 _DESIRED = {state: state.label for state in DesiredState}
 _ERRORS = frozenset({TaskState.FAILED, TaskState.REJECTED, TaskState.LOST})
 _WELL = (Health.NONE, Health.HEALTHY)
+_REACHED = (Standing.SERVING, Standing.SILENT)
 _PUBLISHED = re.compile(r".*:([0-9]+)->([0-9]+)/([a-z]+)")
 
 
@@ -65,6 +67,8 @@ class _Shared:
     mode: Mode | None
     networks: tuple[tuple[str, str], ...]
     """Each network's name and JSON."""
+    ingress: str
+    """The JSON of the ingress network; empty if the tasks are not in it."""
     host_ports: frozenset[str]
 
 
@@ -75,6 +79,7 @@ class TaskWriter:
         self._view = view
         self._shared: dict[tuple[ServiceId, int], _Shared] = {}
         self._networks: dict[str, str] = {}
+        self._ingress = Ingress(view)
 
     def text(self, task: Task) -> str:
         """Return the task as JSON."""
@@ -86,8 +91,8 @@ class TaskWriter:
         rest = f',"Slot":{slot}' if slot else ""
         if task.node_id is not None:
             rest += f',"NodeID":{quoted(task.node_id)}'
-        if shared.networks:
-            rest += f',"NetworksAttachments":[{_attachments(task, shared)}]'
+        if shared.networks or shared.ingress:
+            rest += f',"NetworksAttachments":[{self._attachments(task, shared)}]'
         if task.devices:
             rest += f',"GenericResources":{_devices(task)}'
         return (
@@ -108,19 +113,36 @@ class TaskWriter:
         fields = {"Labels": {}, "Spec": template, "ServiceID": task.service_id}
         if service is not None and service.spec.mode.is_job:
             fields["JobIteration"] = {"Index": task.revision}
+        ingress = (
+            self._ingress.network if service and self._ingress.has(service.spec, spec) else None
+        )
         shared = self._shared[task.service_id, task.revision] = _Shared(
             encoded(fields)[1:-1],
             service.spec.mode if service else None,
-            tuple((use.name, self._network(use)) for use in spec.networks),
+            tuple((use.name, self._network(network_of(view, use))) for use in spec.networks),
+            self._network(ingress) if ingress else "",
             frozenset(port.inside for port in spec.ports if not port.is_ingress),
         )
         return shared
 
-    def _network(self, use: NetworkUse) -> str:
-        if use.name not in self._networks:
-            network = network_of(self._view, use)
-            self._networks[use.name] = encoded(attached_network(self._view, network))
-        return self._networks[use.name]
+    def _network(self, network: SwarmNetwork) -> str:
+        if network.name not in self._networks:
+            self._networks[network.name] = encoded(attached_network(self._view, network))
+        return self._networks[network.name]
+
+    def _attachments(self, task: Task, shared: _Shared) -> str:
+        held = task.held_addresses
+        found = [
+            _attachment(network, f"{held[name]}/{PREFIX}" if name in held else "")
+            for name, network in shared.networks
+        ]
+        if shared.ingress:
+            # A node prefers its own tasks, but only while they get traffic.
+            node = self._view.nodes.get(task.node_id) if task.node_id else None
+            is_reached = node is not None and standing_of(task, node) in _REACHED
+            address = self._ingress.address(node) if node and is_reached else ""
+            found.insert(0, _attachment(shared.ingress, address))
+        return ",".join(found)
 
 
 def _status(task: Task, shared: _Shared) -> str:
@@ -150,16 +172,9 @@ def _ports(task: Task, shared: _Shared) -> str:
     return encoded({"Ports": ports}) if ports else "{}"
 
 
-def _attachments(task: Task, shared: _Shared) -> str:
-    held = task.held_addresses
-    return ",".join(
-        [
-            f'{{"Network":{network},"Addresses":["{held[name]}/{PREFIX}"]}}'
-            if name in held
-            else f'{{"Network":{network}}}'
-            for name, network in shared.networks
-        ]
-    )
+def _attachment(network: str, address: str) -> str:
+    addresses = f',"Addresses":["{address}"]' if address else ""
+    return f'{{"Network":{network}{addresses}}}'
 
 
 def _devices(task: Task) -> str:

@@ -27,7 +27,7 @@ async def list_tasks(request: Request) -> Response:
 
 def task_list(view: View, filters: Filters) -> Iterator[str | None]:
     """Return the rows for `list_reply`. Raises at once if a filter is wrong."""
-    filters.check_values("desired-state", DESIRED_STATES)
+    filters = filters.with_words("desired-state", DESIRED_STATES)
     services = {find("service", x, view.services, view.service_ids).id for x in filters["service"]}
     nodes = {find("node", text, view.nodes, view.node_ids).id for text in filters["node"]}
     owners = sorted(services or view.tasks_by_service)

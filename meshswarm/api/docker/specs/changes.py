@@ -1,20 +1,21 @@
 """Turn a client's request into the command that creates, updates or rolls back a service."""
 
-import re
+from collections.abc import Sequence
 
 from attrs import evolve
 
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.specs.merging import merged
+from meshswarm.api.docker.specs.names import check_name
 from meshswarm.api.docker.specs.old_clients import with_newer_fields
 from meshswarm.api.docker.specs.reading import Surroundings, our_spec
-from meshswarm.api.docker.specs.shape import as_swarm_keeps
+from meshswarm.api.docker.specs.shape import PORT_WORDS, as_swarm_keeps
 from meshswarm.api.docker.specs.wording import reworded, wording_of
 from meshswarm.api.docker.specs.writing import docker_spec
 from meshswarm.api.docker.swarm_networks import swarm_networks, target_id
-from meshswarm.api.exchange import Unsupported
+from meshswarm.api.exchange import Unclassified, Unsupported
 from meshswarm.entry.services import attached, is_own_proxy, labels_of
-from meshswarm.errors import Conflict, Invalid
+from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import Version
 from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.docker_objects import PostedService
@@ -29,7 +30,14 @@ from meshswarm.store.view import View
 MOST_FAULTS = 20
 """How many faults of a spec a refusal lists."""
 
-_NAME = re.compile(r"[a-zA-Z0-9]([-_a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
+
+class UnknownNetwork(Unclassified):
+    """A spec names a network that the swarm does not have."""
+
+    def __init__(self, target: str) -> None:
+        hint = "`docker network ls --filter scope=swarm` lists the networks for services"
+        super().__init__(f"network {target[:200]} not found", hint=hint)
+        self.target = target
 
 
 def shown_spec(view: View, service: Service) -> Json:
@@ -67,17 +75,14 @@ def history_of(view: View, service: Service) -> PostedService | None:
 def creation(view: View, posted: Json) -> tuple[PostService, list[str]]:
     """Return the command that creates the service, and warnings."""
     name = posted["Name"]
-    if not _NAME.fullmatch(name):
-        raise Invalid(
-            f"name must be valid as a DNS name component, and {name[:80]!r} is not",
-            hint="use at most 63 letters, digits, - and _",
-        )
+    check_name(name)
     if name in view.service_ids:
         raise name_taken(name)
     around = Surroundings(view, swarm_networks(view), None)
     kept = _kept(posted, around)
     spec, found = our_spec(kept, around)
-    _refuse(found.faults)
+    found.warnings += _unknown_words(posted)
+    _refuse(found.faults, found.unparsed)
     _check_schedule(spec)
     spec = _with_digest(view, _with_entry(view, spec))
     command = PostService(spec=spec, version=Version(0), wording=_wording(view, kept, spec))
@@ -99,13 +104,16 @@ def update(
     present, shown = service.spec, shown_spec(view, service)
     if version is not None:
         posted = with_newer_fields(posted, shown, version)
-    if posted.get("Name", present.name) != present.name:
-        raise Unsupported("renaming services is not supported")
     around = Surroundings(view, swarm_networks(view), present)
     kept = _kept(posted | {"Name": present.name}, around)
     (before, known), (after, found) = our_spec(shown, around), our_spec(kept, around)
     found = found.since(known)
-    _refuse(found.faults)
+    found.warnings += _unknown_words(posted)
+    _refuse(found.faults, found.unparsed)
+    if posted.get("Name") != present.name:
+        raise Unsupported(
+            "renaming services is not supported", hint=f"post the Name {present.name}"
+        )
     if after.mode is not present.mode:
         raise Unsupported("service mode change is not allowed")
     if _full_name(after.task.image) == _full_name(before.task.image):
@@ -149,13 +157,27 @@ def rollback(view: View, service: Service) -> PostService:
 def _kept(posted: Json, around: Surroundings) -> Json:
     kept = as_swarm_keeps(posted)
     for one in kept["TaskTemplate"].get("Networks", ()):
-        one["Target"] = target_id(one.get("Target", ""), around.networks)
+        if "Target" not in one:
+            raise Invalid("Networks: each network needs a Target")
+        try:
+            one["Target"] = target_id(one["Target"], around.networks)
+        except NotFound:
+            raise UnknownNetwork(one["Target"]) from None
     return kept
 
 
-def _refuse(faults: list[str]) -> None:
-    if faults:
-        raise Invalid(faults[0], details=faults[1:MOST_FAULTS])
+def _unknown_words(posted: Json) -> list[str]:
+    return [
+        f"EndpointSpec: there is no {key} {port[key][:40]!r}; {words[0]} is used"
+        for port in posted.get("EndpointSpec", {}).get("Ports", ())
+        for key, words in PORT_WORDS.items()
+        if port.get(key, words[0]).lower() not in words
+    ]
+
+
+def _refuse(faults: Sequence[str], unparsed: Sequence[str] = ()) -> None:
+    if every := [*faults, *unparsed]:
+        raise (Invalid if faults else Unclassified)(every[0], details=every[1:MOST_FAULTS])
 
 
 def _check_schedule(spec: ServiceSpec) -> None:

@@ -9,11 +9,10 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Any
 
-from meshswarm import placeholders
 from meshswarm.api.docker.bodies import Json
-from meshswarm.api.docker.specs import names
+from meshswarm.api.docker.specs import names, templates
 from meshswarm.api.docker.specs.findings import Findings
-from meshswarm.api.docker.specs.shape import SECOND
+from meshswarm.api.docker.specs.shape import GRACE_PERIOD_NS, SECOND
 from meshswarm.model.file import FOLDERS, FileUse
 from meshswarm.model.service import HealthCheck, RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -22,9 +21,11 @@ from meshswarm.store.view import View
 LEAST_INTERVAL_NS = 1_000_000
 """Engines refuse shorter times in a health check."""
 
+_COMPONENT = "[a-z0-9]++(?:(?:__|[._]|-++)[a-z0-9]++)*+"
 _IMAGE = re.compile(
     r"(?:(?:[\w.-]+|\[[\w:.]+\])(?::[0-9]+)?/)?"  # the registry
-    r"[a-z0-9][a-z0-9._/-]*(?::\w[\w.-]*)?(?:@[\w+.-]+:\w+)?",
+    rf"(?P<path>{_COMPONENT}(?:/{_COMPONENT})*+)(?::\w[\w.-]{{0,127}})?"
+    r"(?:@(?:sha256:[0-9a-f]{64}|sha384:[0-9a-f]{96}|sha512:[0-9a-f]{128}))?",
     re.ASCII,
 )
 
@@ -32,11 +33,12 @@ _IMAGE = re.compile(
 def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> TaskSpec:
     """Return a task with all that the `ContainerSpec` says."""
     variables = [one.partition("=") for one in posted.get("Env", ())]
-    environment = {name: text for name, sign, text in variables if sign}
+    environment = {name: _text(text, found) for name, sign, text in variables if sign}
     if not all(name for name, _, _ in variables):
-        found.faults.append("ContainerSpec.Env: a variable has no name")
+        found.doom("ContainerSpec.Env: a variable has no name")
     entrypoint, health = posted.get("Command"), posted.get("Healthcheck", {})
-    is_disabled = health.get("Test", ())[:1] == ["NONE"]
+    is_disabled = _is_disabled(health.get("Test", []), found)
+    healthcheck = _healthcheck(health, found) if health else None
     task = TaskSpec(
         runtime=runtime,
         image=posted.get("Image"),
@@ -48,10 +50,10 @@ def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findin
         user=posted.get("User"),
         labels=posted.get("Labels", {}),
         mounts=tuple(_mount(one, found) for one in posted.get("Mounts", ())),
-        healthcheck=_healthcheck(health, found) if health and not is_disabled else None,
+        healthcheck=None if is_disabled else healthcheck,
         healthcheck_disabled=is_disabled,
         stop_signal=posted.get("StopSignal"),
-        stop_grace_period_s=posted["StopGracePeriod"] / SECOND,
+        stop_grace_period_s=_grace_period_s(posted["StopGracePeriod"], found),
         files=tuple(_files(view, posted, runtime, found)),
         options=_options(posted, found),
     )
@@ -62,17 +64,33 @@ def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findin
 def _check(task: TaskSpec, found: Findings) -> None:
     if task.runtime is RuntimeKind.DOCKER and not task.image:
         found.faults.append("ContainerSpec: image reference must be provided")
-    if task.image and (len(task.image) > 500 or not _IMAGE.fullmatch(task.image)):
+    if task.image and not _is_reference(task.image):
         found.faults.append(f"ContainerSpec: {task.image[:80]!r} is not a valid repository/tag")
     targets = Counter(one.target for one in task.mounts) + Counter(one.target for one in task.files)
     twice = (path for path, count in targets.items() if count > 1)
     found.faults += (f"ContainerSpec: duplicate target {path[:80]!r}" for path in twice)
-    sources = (mount.source or "" for mount in task.mounts)
-    for text in (*task.environment.values(), task.options.get("hostname", ""), *sources):
-        try:
-            placeholders.check(text)
-        except placeholders.UnknownPlaceholder as error:
-            found.faults.append(f"ContainerSpec: {error}")
+
+
+def _is_reference(image: str) -> bool:
+    """Return whether the text names an image in a registry. The id of an image does not."""
+    parts = _IMAGE.fullmatch(image) if len(image) <= 1_000 else None
+    return bool(parts and len(parts["path"]) <= 255 and not re.fullmatch("[0-9a-f]{64}", image))
+
+
+def _text(template: str, found: Findings) -> str:
+    """Return a value in which Swarm fills in templates."""
+    try:
+        return templates.translated(template)
+    except templates.BadTemplate as error:
+        found.faults.append(f"ContainerSpec: {error}")
+        return template
+
+
+def _grace_period_s(nanoseconds: int, found: Findings) -> float:
+    if nanoseconds >= 0:
+        return nanoseconds / SECOND
+    found.warnings.append("ContainerSpec.StopGracePeriod has no effect, since it is negative")
+    return GRACE_PERIOD_NS / SECOND
 
 
 def _options(posted: Json, found: Findings) -> dict[str, Any]:
@@ -82,10 +100,14 @@ def _options(posted: Json, found: Findings) -> dict[str, Any]:
         for one in posted.get("Ulimits", ())
     }
     for address in dns.get("Nameservers", ()):
-        _check_address(address, "DNSConfig.Nameservers", found)
+        if not _is_address(address):
+            found.faults.append(f"DNSConfig.Nameservers: {address[:80]!r} is not an IP address")
+    if abs(posted.get("OomScoreAdj", 0)) > 1_000:
+        found.doom("ContainerSpec.OomScoreAdj is not from -1000 to 1000")
     options = {
         **{name: posted.get(key) for key, name in names.SAME_OPTIONS.items()},
         **{name: dns.get(key) for key, name in names.DNS_OPTIONS.items()},
+        "hostname": _text(posted.get("Hostname", ""), found),
         "extra_hosts": list(_hosts(posted, found)),
         "security_opt": list(_security(posted.get("Privileges", {}), found)),
         "ulimits": limits,
@@ -94,11 +116,12 @@ def _options(posted: Json, found: Findings) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value}
 
 
-def _check_address(text: str, field: str, found: Findings) -> None:
+def _is_address(text: str) -> bool:
     try:
         ip_address(text)
     except ValueError:
-        found.faults.append(f"ContainerSpec.{field}: {text[:80]!r} is not an IP address")
+        return False
+    return True
 
 
 def _hosts(posted: Json, found: Findings) -> Iterator[str]:
@@ -106,9 +129,11 @@ def _hosts(posted: Json, found: Findings) -> Iterator[str]:
     for line in posted.get("Hosts", ()):
         address, *hosts = line.split() or [""]
         if not hosts:
-            found.faults.append(f"ContainerSpec.Hosts: write `ADDRESS NAME`, not {line[:80]!r}")
-        elif address != "host-gateway":
-            _check_address(address, "Hosts", found)
+            found.warnings.append(
+                f"ContainerSpec.Hosts: {line[:80]!r} has no effect; write `ADDRESS NAME`"
+            )
+        elif address != "host-gateway" and not _is_address(address):
+            found.doom(f"ContainerSpec.Hosts: {address[:80]!r} is not an IP address")
         yield from (f"{host}:{address}" for host in hosts)
 
 
@@ -134,43 +159,72 @@ def _security(posted: Json, found: Findings) -> Iterator[str]:
 
 
 def _mount(posted: Json, found: Findings) -> Mount:
-    kind, target, source = MountKind(posted["Type"]), posted.get("Target", ""), posted.get("Source")
+    kind, target = MountKind(posted["Type"]), posted.get("Target", "")
+    source = _text(posted.get("Source", ""), found)
     field = f"ContainerSpec.Mounts, {target[:80]!r}"
-    if not target:
-        found.faults.append(f"{field}: the target must be an absolute path")
-    elif not target.startswith("/"):  # Swarm accepts the service, and clients rely on that
-        found.warnings.append(f"{field}: tasks will fail, since the target is not an absolute path")
-    if kind is MountKind.BIND and not (source or "").startswith(("/", "{{")):
-        found.faults.append(f"{field}: the source of a bind mount must be an absolute path")
-    if kind is MountKind.VOLUME and (source or "").startswith("/"):
-        found.faults.append(f"{field}: the source of a volume is a name; use the type bind")
-    if kind is MountKind.IMAGE and not source:
-        found.faults.append(f"{field}: the source must name an image")
+    _check_paths(kind, source, target, field, found)
     if kind is MountKind.TMPFS and source:
-        found.faults.append(f"{field}: a tmpfs has no source")
+        found.warnings.append(f"{field}: the source of a tmpfs has no effect")
+        source = ""
     options = {one: posted.get(f"{one.value.title()}Options", {}) for one in MountKind}
     if any(given for one, given in options.items() if one is not kind):
-        found.faults.append(f"{field}: it has options for another type than {kind.value}")
+        found.warnings.append(f"{field}: options for another type than {kind.value} have no effect")
     own = options[kind]
+    if own.get("SizeBytes", 0) < 0:
+        found.warnings.append(f"{field}: a negative size has no effect")
     if "Options" in own:
         found.warnings.append(f"{field}: TmpfsOptions.Options has no effect")
+    for text in (target, *own.get("Labels", {}).values()):
+        if "{{" in text:
+            _text(text, found)  # Swarm refuses a bad template here too
+            found.warnings.append(f"{field}: templates in targets and labels are not filled in")
     driver = own.get("DriverConfig", {})
+    # The engine would take a relative source that it may create for the name of a volume.
+    creates = kind is not MountKind.BIND or (
+        _is_path(source) and own.get("CreateMountpoint", False)
+    )
     return Mount(
         kind=kind,
         target=target,
-        source=source,
+        source=source or None,
         read_only=posted.get("ReadOnly", False),
         driver=driver.get("Name"),
-        driver_options=driver.get("Options", {}),
+        driver_options={key: _text(text, found) for key, text in driver.get("Options", {}).items()},
         labels=own.get("Labels", {}),
         propagation=own.get("Propagation"),
-        create_host_path=kind is not MountKind.BIND or own.get("CreateMountpoint", False),
+        create_host_path=creates,
         no_copy=own.get("NoCopy", False),
-        size_bytes=own.get("SizeBytes", 0),
+        size_bytes=max(own.get("SizeBytes", 0), 0),
         mode=own.get("Mode"),
         subpath=own.get("Subpath", ""),
         recursive=next((word for key, word in names.RECURSIVE.items() if key in own), "enabled"),
     )
+
+
+def _is_path(source: str) -> bool:
+    return source.startswith(("/", "{{"))
+
+
+def _check_paths(kind: MountKind, source: str, target: str, field: str, found: Findings) -> None:
+    if not target.startswith("/"):
+        found.doom(f"{field}: the target is not an absolute path")
+    if kind is MountKind.BIND and not _is_path(source):
+        found.doom(f"{field}: the source of a bind mount is not an absolute path")
+    if kind is MountKind.VOLUME and source.startswith("/"):
+        found.doom(f"{field}: the source of a volume is a path instead of a name")
+    if kind is MountKind.IMAGE and not source:
+        found.doom(f"{field}: the source names no image")
+
+
+def _is_disabled(test: list[str], found: Findings) -> bool:
+    """Return whether the test turns health checks off. Engines run none of an unknown kind."""
+    if not test or (test[0] in ("CMD", "CMD-SHELL") and len(test) > 1):
+        return False
+    if test[0] != "NONE":
+        found.warnings.append(
+            "ContainerSpec.Healthcheck has no effect: Test needs CMD or CMD-SHELL, and a command"
+        )
+    return True
 
 
 def _healthcheck(posted: Json, found: Findings) -> HealthCheck:
@@ -181,8 +235,6 @@ def _healthcheck(posted: Json, found: Findings) -> HealthCheck:
             if posted[key] < LEAST_INTERVAL_NS:
                 found.faults.append(f"ContainerSpec.Healthcheck.{key} cannot be less than 1ms")
     test = tuple(posted.get("Test", ()))
-    if test and (test[0] not in ("CMD", "CMD-SHELL") or len(test) < 2):
-        found.faults.append("ContainerSpec.Healthcheck.Test: write CMD or CMD-SHELL and a command")
     every = {**names.HEALTH_TIMES, "Retries": "retries"}
     inherited = tuple(name for key, name in every.items() if key not in posted)
     return HealthCheck(test=test, inherited=inherited, **given)

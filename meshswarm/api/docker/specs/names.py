@@ -3,6 +3,7 @@
 import re
 from functools import lru_cache
 
+from meshswarm.errors import Invalid
 from meshswarm.ids import digest_id
 from meshswarm.model.file import FileKind
 from meshswarm.store.view import View
@@ -43,6 +44,15 @@ RECURSIVE = {
 """The flags of a bind mount, with the values of `Mount.recursive`."""
 
 FILE_NOUNS = {FileKind.SECRET: "Secret", FileKind.CONFIG: "Config"}
+
+
+def check_name(name: str) -> None:
+    """Raise `Invalid` unless Swarm allows this name for a service or a network."""
+    if not re.fullmatch("[a-zA-Z0-9]([-_a-zA-Z0-9]{0,61}[a-zA-Z0-9])?", name):
+        raise Invalid(
+            f"name must be valid as a DNS name component, and {name[:80]!r} is not",
+            hint="use at most 63 letters, digits, - and _",
+        )
 
 
 @lru_cache(maxsize=4_096)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from attrs import evolve, frozen
 
 from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.ingress import is_ingress_removed, misleads_traefik
 from meshswarm.api.docker.specs import names
 from meshswarm.api.docker.specs.container_reading import container_task
 from meshswarm.api.docker.specs.findings import Findings
@@ -33,6 +34,7 @@ from meshswarm.store.view import View
 FREE_PORTS = range(30_000, 32_768)
 """The ports from which a service gets one if it names none, as in Swarm."""
 
+LAST_PORT = 65_535
 LEAST_MEMORY_BYTES = 4 << 20
 LEAST_NANO_CPUS = 1_000_000
 
@@ -65,6 +67,8 @@ def our_spec(kept: Json, around: Surroundings) -> tuple[ServiceSpec, Findings]:
     (key, counts), *others = posted["Mode"].items()
     if others:
         found.faults.append("Mode: must specify only one service mode")
+    if _MODES[key].is_job and "UpdateConfig" in kept:
+        found.faults.append("UpdateConfig: jobs may not have an update config")
     endpoint = posted.get("EndpointSpec", {})
     ports = tuple(_ports(name, endpoint, around, found))
     spec = ServiceSpec(
@@ -79,21 +83,40 @@ def our_spec(kept: Json, around: Surroundings) -> tuple[ServiceSpec, Findings]:
         endpoint_mode=EndpointMode(endpoint.get("Mode", "vip")),
         task=evolve(_task(posted["TaskTemplate"], around, found), ports=ports),
     )
+    _check_ingress(spec, around, found)
     filled = with_labels(evolve(spec, labels=kept["Labels"]))
     return evolve(filled, labels=labels), found
+
+
+def _check_ingress(spec: ServiceSpec, around: Surroundings, found: Findings) -> None:
+    if not any(port.is_ingress for port in spec.task.ports):
+        return
+    if is_ingress_removed(around.view):
+        found.faults.append(
+            "EndpointSpec: service needs ingress network, but no ingress network is present; "
+            "run `docker network create --driver overlay --ingress ingress`"
+        )
+    elif not spec.task.networks and misleads_traefik(spec, spec.task):
+        found.warnings.append(
+            "Labels: Traefik's provider `swarm` gets no address for this service; add a network "
+            "that Traefik is in, or name the published port in the label"
+        )
 
 
 def _update_policy(spec: Json, key: str, found: Findings) -> UpdatePolicy:
     posted = spec[key]
     ratio = posted["MaxFailureRatio"]
     if not 0 <= ratio <= 1:
-        found.faults.append(f"{key}.MaxFailureRatio must be from 0 to 1")
+        findings = found.faults if key == "UpdateConfig" else found.warnings
+        findings.append(f"{key}.MaxFailureRatio must be from 0 to 1")
+    if min(posted.get("Delay", 0), posted["Monitor"]) < 0:
+        found.warnings.append(f"{key}: a negative time counts as 0")
     return UpdatePolicy(
         parallelism=posted["Parallelism"],
-        delay_s=posted.get("Delay", 0) / SECOND,
+        delay_s=max(posted.get("Delay", 0), 0) / SECOND,
         order=UpdateOrder(posted["Order"]),
         failure_action=FailureAction(posted["FailureAction"]),
-        monitor_s=posted["Monitor"] / SECOND,
+        monitor_s=max(posted["Monitor"], 0) / SECOND,
         max_failure_ratio=float(min(max(ratio, 0), 1)),
     )
 
@@ -140,7 +163,7 @@ def _devices(reserved: Json, found: Findings) -> Iterator[DeviceRequest]:
     for one in reserved.get("GenericResources", ()):
         given = one.get("NamedResourceSpec") or one.get("DiscreteResourceSpec") or {}
         if given.keys() != {"Kind", "Value"}:
-            found.faults.append("GenericResources: each needs a Kind, and a Value that is not 0")
+            found.warnings.append("GenericResources: one without a Kind or a Value has no effect")
         elif isinstance(given["Value"], str):
             named.setdefault(given["Kind"], []).append(given["Value"])
         else:
@@ -155,7 +178,11 @@ def _placed(task: TaskSpec, posted: Json, view: View, found: Findings) -> TaskSp
         try:
             constraints.append(placement_text.constraint(text[:1_000]))
         except ValueError as error:
-            found.faults.append(f"Placement.Constraints: {error}")
+            if unmet := placement_text.unmet_constraint(text[:1_000]):
+                constraints.append(unmet)
+                found.warnings.append(f"Placement.Constraints: no node will fit: {error}")
+            else:
+                found.unparsed.append(f"Placement.Constraints: {error}")
     for one in posted.get("Preferences", ()):
         try:
             key = one.get("Spread", {}).get("SpreadDescriptor", "")
@@ -196,11 +223,18 @@ def _connected(
         target = one["Target"]
         if target in MODES:
             if len(posted) > 1:
-                found.faults.append(f"Networks: {MODES[target].value} does not go with others")
+                found.warnings.append(
+                    f"Networks: beside {MODES[target].value}, others have no effect"
+                )
             return evolve(task, network_mode=MODES[target])
         network = around.networks[target]
+        if network.is_ingress:
+            found.faults.append(
+                f"Networks: a service cannot be explicitly attached to the ingress network "
+                f"{network.name}; publish a port"
+            )
         if target in uses:
-            found.faults.append(f"Networks: {network.name} is named twice")
+            found.warnings.append(f"Networks: {network.name} is named twice; the last one counts")
         found.warnings += network.warnings
         uses[target] = evolve(
             network.use,
@@ -212,13 +246,16 @@ def _connected(
 
 def _ports(name: str, endpoint: Json, around: Surroundings, found: Findings) -> Iterator[Port]:
     posted = endpoint.get("Ports", ())
-    others = _ingress_ports(around.view, name) if posted else {}
+    others = _published_ports(around.view, name) if posted else {}
     taken = {(one.get("PublishedPort", 0), Protocol(one["Protocol"])) for one in posted}
     seen = set()
     for one in posted:
         protocol, number = Protocol(one["Protocol"]), one.get("PublishedPort", 0)
-        if "TargetPort" not in one:
-            found.faults.append("EndpointSpec: a port needs a TargetPort")
+        if not 0 < one.get("TargetPort", 0) <= LAST_PORT or number > LAST_PORT:
+            found.warnings.append(
+                f"EndpointSpec: port {number}:{one.get('TargetPort', 0)} has no effect: it needs "
+                f"a TargetPort, and numbers up to {LAST_PORT}"
+            )
             continue
         port = Port(target=one["TargetPort"], published=number, protocol=protocol)
         is_ingress = one["PublishMode"] == "ingress"
@@ -234,20 +271,23 @@ def _ports(name: str, endpoint: Json, around: Surroundings, found: Findings) -> 
             port = evolve(port, published=number, is_ingress=number > 0)
         if number and (number, protocol) in seen:
             found.faults.append(f"EndpointSpec: duplicate published port {number}")
-        if owner := others.get((number, protocol)):
-            found.faults.append(f"port '{number}' is already in use by {owner} as an ingress port")
+        owner, is_everywhere = others.get((number, protocol), ("", False))
+        if owner and (is_everywhere or port.is_ingress):
+            kind = "an ingress" if is_everywhere else "a host-published"
+            found.faults.append(f"port '{number}' is already in use by {owner} as {kind} port")
         seen.add((number, protocol))
         yield port
 
 
-def _ingress_ports(view: View, but: str) -> dict[tuple[int, Protocol], str]:
-    """Return the other services by the ports that they have on every node."""
-    return {
-        (port.published, port.protocol): f"service '{service.spec.name}' ({service.id})"
-        for service in view.services.values()
-        for port in service.spec.task.ports
-        if port.is_ingress and service.spec.name != but
-    }
+def _published_ports(view: View, but: str) -> dict[tuple[int, Protocol], tuple[str, bool]]:
+    """Return another service for each fixed port, and whether it has the port on every node."""
+    found: dict[tuple[int, Protocol], tuple[str, bool]] = {}
+    for service in view.services.values():
+        for port in service.spec.task.ports if service.spec.name != but else ():
+            key = port.published, port.protocol
+            if port.is_ingress or (port.published and key not in found):
+                found[key] = f"service '{service.spec.name}' ({service.id})", port.is_ingress
+    return found
 
 
 def _free_port(

@@ -5,11 +5,11 @@ from copy import deepcopy
 from meshswarm.api.docker.bodies import COUNT, LABELS, Json, Kept
 
 SECOND = 1_000_000_000
+GRACE_PERIOD_NS = 10 * SECOND
 
 DRIVER = {"Name": str, "Options": LABELS}
 
-_PORT = range(65_536)
-_FILE_MODE = range(1 << 32)
+_FILE_MODE = _PORT = range(1 << 32)
 _FILE = {"Name": Kept(str), "UID": Kept(str), "GID": Kept(str), "Mode": Kept(_FILE_MODE)}
 _NETWORKS = [{"Target": str, "Aliases": [str], "DriverOpts": LABELS}]
 
@@ -28,7 +28,7 @@ _MOUNT = {
     },
     "VolumeOptions": {"NoCopy": bool, "Labels": LABELS, "Subpath": str, "DriverConfig": DRIVER},
     "ImageOptions": {"Subpath": str},
-    "TmpfsOptions": {"SizeBytes": COUNT, "Mode": _FILE_MODE, "Options": [[str]]},
+    "TmpfsOptions": {"SizeBytes": int, "Mode": _FILE_MODE, "Options": [[str]]},
 }
 
 _PRIVILEGES = {
@@ -50,7 +50,7 @@ _CONTAINER = {
     "Privileges": _PRIVILEGES,
     "Init": Kept(bool),
     "Mounts": [_MOUNT],
-    "StopGracePeriod": Kept(COUNT),
+    "StopGracePeriod": Kept(int),
     "Healthcheck": {
         "Test": [str],
         **dict.fromkeys(("Interval", "Timeout", "StartPeriod", "StartInterval", "Retries"), COUNT),
@@ -62,7 +62,7 @@ _CONTAINER = {
     "CapabilityAdd": [str],
     "CapabilityDrop": [str],
     "Ulimits": [{"Name": str, "Soft": Kept(int), "Hard": Kept(int)}],
-    "OomScoreAdj": range(-1_000, 1_001),
+    "OomScoreAdj": int,
 }
 
 _GENERIC = {
@@ -112,21 +112,24 @@ SERVICE = {
         "GlobalJob": {},
     },
     "UpdateConfig": _UPDATE,
-    "RollbackConfig": _UPDATE,
+    "RollbackConfig": _UPDATE | {"Delay": int, "Monitor": int},
     "Networks": _NETWORKS,
     "EndpointSpec": {
         "Mode": ("vip", "dnsrr"),
         "Ports": [
             {
                 "Name": str,
-                "Protocol": ("tcp", "udp", "sctp"),
+                "Protocol": str,
                 "TargetPort": _PORT,
                 "PublishedPort": _PORT,
-                "PublishMode": ("ingress", "host"),
+                "PublishMode": str,
             }
         ],
     },
 }
+
+PORT_WORDS = {"Protocol": ("tcp", "udp", "sctp"), "PublishMode": ("ingress", "host")}
+"""Swarm takes any other word for the first one."""
 
 _ROLLOUT = {"Parallelism": 0, "FailureAction": "pause", "MaxFailureRatio": 0, "Order": "stop-first"}
 
@@ -151,7 +154,9 @@ def as_swarm_keeps(posted: Json) -> Json:
     _fill(spec.get("RollbackConfig"), _ROLLOUT)
     _fill(spec.get("EndpointSpec"), {"Mode": "vip"})
     for port in spec.get("EndpointSpec", {}).get("Ports", ()):
-        _fill(port, {"Protocol": "tcp", "PublishMode": "ingress"})
+        for key, words in PORT_WORDS.items():
+            word = port.get(key, "").lower()
+            port[key] = word if word in words else words[0]
     return spec
 
 
@@ -160,7 +165,7 @@ def with_defaults(kept: Json) -> Json:
     spec = deepcopy(kept)
     task = spec["TaskTemplate"]
     _fill(task, {"Resources": {}, "RestartPolicy": {}, "Placement": {}})
-    _fill(task["ContainerSpec"], {"StopGracePeriod": 10 * SECOND, "DNSConfig": {}})
+    _fill(task["ContainerSpec"], {"StopGracePeriod": GRACE_PERIOD_NS, "DNSConfig": {}})
     _fill(task["RestartPolicy"], {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
     for key in ("UpdateConfig", "RollbackConfig"):
         _fill(spec.setdefault(key, _ROLLOUT | {"Parallelism": 1}), {"Monitor": 5 * SECOND})
