@@ -89,7 +89,8 @@ class Proxy:
     def restart_agent(self) -> None:
         self.holds = Holds()
         task = TraefikTask("t", self, self.folder, self.address)
-        self.publisher = Publisher(task, partial(self.holds.put, "t"))
+        on_places = partial(self.holds.put_places, "t")
+        self.publisher = Publisher(task, partial(self.holds.put, "t"), on_places)
 
     async def signal(self, task_id: str, name: str) -> None:
         self.process.send_signal(signal.Signals[name])
@@ -266,6 +267,19 @@ async def test_a_held_request_reaches_the_next_task_as_any_other_does(
         seen = held.result()
         assert ("/a/b?c", 3_000_000, HERE) == (seen["path"], seen["size"], seen["X-Forwarded-For"])
         assert await asyncio.to_thread(post) == seen
+
+
+async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(proxy: Proxy) -> None:
+    async with listening(proxy) as holds_url:
+        publish = partial(proxy.publish, source("z", host("z")), holds_url=holds_url)
+        await publish(standing=Standing.WAITING)
+        async with asyncio.TaskGroup() as group:
+            held = group.create_task(asyncio.to_thread(proxy.get, "z"))
+            await until_waiting(proxy, 1)
+            await publish(host_ports={"80/tcp": free_ports(1)[0]})
+            await publish(standing=Standing.LOST)
+            await publish()
+        assert 200 == held.result().status
 
 
 async def test_requests_beyond_the_limits_get_503_with_the_reason(

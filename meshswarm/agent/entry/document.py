@@ -23,6 +23,8 @@ TOKEN_HEADER = "X-Meshswarm-Token"
 _RETRY = {"retry": {"attempts": "4", "initialinterval": "10ms"}}
 """Traefik repeats only requests that no task has received."""
 
+_TRIED_TASKS = 8
+
 
 @frozen(kw_only=True)
 class Document:
@@ -32,6 +34,8 @@ class Document:
     problems: Mapping[ServiceId, tuple[str, ...]]
     ready: Mapping[ServiceId, bool] = Factory(dict)
     """For each service that may go to zero, whether its requests go straight to tasks."""
+    places: Mapping[ServiceId, Sequence[str]] = Factory(dict)
+    """For each of these services, the addresses and ports of its first few tasks."""
 
 
 def sources_in(routes: Routes) -> list[Source]:
@@ -75,6 +79,7 @@ def document_of(
         for name, balancer in part.balancers.items()
         if part.source.id in ready and not balancer.url
     }
+    reached: dict[ServiceId, list[str]] = {key: [] for key in ready}
     for part in parts:
         targets, said, services = chosen(tasks[part.source.id]), list(part.problems), {}
         for name, balancer in part.balancers.items():
@@ -85,6 +90,8 @@ def document_of(
                     f"network across hosts with the entry, so add {balancer.port} to `ports`"
                 )
             services[name] = _service(balancer, filter(None, places))
+            if name in waits:
+                reached[part.source.id] += filter(None, places[:_TRIED_TASKS])
         routers = _routers(part, waits)
         groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
         for name in part.balancers.keys() & waits.keys():
@@ -95,7 +102,7 @@ def document_of(
             files[file_name(part.source)] = file_text({"http": filled})
         if said:
             problems[part.source.id] = tuple(said)
-    return Document(files=files, problems=problems, ready=ready)
+    return Document(files=files, problems=problems, ready=ready, places=reached)
 
 
 def certificates_file(pairs: Iterable[tuple[str, str]]) -> bytes:

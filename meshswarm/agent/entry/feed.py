@@ -117,7 +117,8 @@ class EntryFeed:
         path = self._root.files(held.runtime, held.task_id) / place_of(0, use, held.runtime)
         folder = path if use.form is FileForm.FOLDER else path.parent
         traefik = TraefikTask(held.task_id, self._runtimes[held.runtime], folder, address)
-        return Publisher(traefik, partial(self._holds.put, held.task_id))
+        on_places = partial(self._holds.put_places, held.task_id)
+        return Publisher(traefik, partial(self._holds.put, held.task_id), on_places)
 
     async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
         """Return the URL at which each task reaches the agent, if the cluster has an account or a

@@ -2,14 +2,18 @@
 
 Traefik's `forwardAuth` asks the agent before it passes a request on, and the agent delays its
 answer. The request and its body stay with Traefik.
+
+A request that has left for a task cannot come back. So it waits until the task listens: if the
+task or its host fails before that, the request is still here for the replacement.
 """
 
 import asyncio
 import re
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
+from meshswarm.agent.entry.listening import Listening
 from meshswarm.agent.entry.second_pass import HOLD, HOLD_S, ROUND_S, ROUNDS
 from meshswarm.ids import ServiceId, TaskId
 
@@ -44,7 +48,15 @@ class Holds:
         self.waiting: Counter[ServiceId] = Counter()
         self.news = asyncio.Event()
         self._ready: dict[TaskId, Mapping[ServiceId, bool]] = {}
+        self._places: dict[TaskId, Mapping[ServiceId, Sequence[str]]] = {}
+        self._unheard: dict[tuple[TaskId, ServiceId], Listening] = {}
+        """The services that requests have waited for, until one of their tasks listens."""
         self._changed = asyncio.Event()
+
+    def put_places(self, entry: TaskId, places: Mapping[ServiceId, Sequence[str]]) -> None:
+        """Note where this Traefik sends the requests of each service that may go to zero."""
+        self._places[entry] = places
+        self._unheard = {k: one for k, one in self._unheard.items() if self._is_known(*k)}
 
     def put(self, entry: TaskId, ready: Mapping[ServiceId, bool]) -> None:
         """Note the services that may go to zero, and whether this Traefik has a task for each."""
@@ -56,6 +68,11 @@ class Holds:
     def keep(self, entries: Collection[TaskId]) -> None:
         """Forget all other tasks of the entry."""
         self._ready = {key: one for key, one in self._ready.items() if key in entries}
+        self._places = {key: one for key, one in self._places.items() if key in entries}
+        self._unheard = {key: one for key, one in self._unheard.items() if key[0] in entries}
+
+    def _is_known(self, entry: TaskId, service: ServiceId) -> bool:
+        return entry not in self._places or service in self._places[entry]
 
     async def serve(
         self, line: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -75,7 +92,7 @@ class Holds:
 
     async def answer(self, entry: TaskId, service: ServiceId, round_: int) -> bytes:
         """Wait for one of `ROUNDS` rounds at most, and return the response for Traefik."""
-        if self._state(entry, service) is False:
+        if self._is_held(entry, service):
             is_full = self.waiting[service] >= MAX_HELD or self.waiting.total() >= MAX_HELD_IN_ALL
             if is_full and round_ == 1:
                 return _refusal("The service is starting, and too many requests wait for it.")
@@ -92,6 +109,10 @@ class Holds:
         that has just started does not know yet, and lets the request wait."""
         return self._ready[entry].get(service) if entry in self._ready else False
 
+    def _is_held(self, entry: TaskId, service: ServiceId) -> bool:
+        state = self._state(entry, service)
+        return state is False or (state is True and (entry, service) in self._unheard)
+
     async def _wait(self, entry: TaskId, service: ServiceId) -> None:
         if not self.waiting[service]:
             self.news.set()
@@ -99,10 +120,25 @@ class Holds:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(ROUND_S):
-                    while self._state(entry, service) is False:
-                        await self._changed.wait()
+                    while self._is_held(entry, service):
+                        await self._next_change(entry, service)
         finally:
             self.waiting -= Counter([service])
+
+    async def _next_change(self, entry: TaskId, service: ServiceId) -> None:
+        """Wait for news of the service's tasks or, if it has a ready one, try to connect to it."""
+        key = (entry, service)
+        if not self._state(entry, service):
+            if entry in self._ready:  # names that only a request knows must not fill the table
+                self._unheard.setdefault(key, Listening())
+            await self._changed.wait()
+            return
+        listening = self._unheard[key]
+        async with listening.turn:
+            if self._unheard.get(key) is listening and self._state(entry, service):
+                places = self._places.get(entry, {}).get(service, ())
+                if await listening.is_heard(places):
+                    self._unheard.pop(key, None)
 
 
 async def _until_closed(reader: asyncio.StreamReader) -> None:

@@ -27,15 +27,17 @@ class Publisher:
     """Supplies one Traefik. `status` says how the last call of `publish` ended.
 
     `on_ready` gets `Document.ready`. A service is ready only while Traefik surely has its tasks.
+    `on_places` gets `Document.places` before that.
     """
 
     def __init__(
         self,
         traefik: TraefikTask,
         on_ready: Callable[[Mapping[ServiceId, bool]], None] = lambda ready: None,
+        on_places: Callable[[Mapping[ServiceId, Sequence[str]]], None] = lambda places: None,
     ) -> None:
         self.traefik = traefik
-        self._on_ready = on_ready
+        self._on_ready, self._on_places = on_ready, on_places
         self._ready: Mapping[ServiceId, bool] = {}
         self.status = EntryStatus(obstacle="Traefik is starting")
         self._done: object = None
@@ -105,6 +107,7 @@ class Publisher:
         self._on_ready(self._ready)
         if is_loaded := await self._load({**document.files, **more}):
             self._ready = new
+            self._on_places(document.places)
             self._on_ready(new)
         return is_loaded
 
