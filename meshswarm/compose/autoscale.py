@@ -117,6 +117,8 @@ def with_autoscale(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
         scale_down_after_s=given.get("scale_down_after", setting.scale_down_after_s),
         idle_after_s=given.get("idle_after", setting.idle_after_s),
     )
+    if given.get("idle_after") and setting.clamped(0):
+        given.at("idle_after").warn("has no effect without `min: 0`")
     for metric, fault in unmeasurable(setting, spec.task):
         (wanted or given).at(metric.value).fault(fault)
     return evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))

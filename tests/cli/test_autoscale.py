@@ -96,6 +96,12 @@ def test_options_change_only_what_they_name_and_off_keeps_the_replicas(client, c
     assert "add --max N" in run(client, capsys, "service autoscale shop_web --cpu 5%", 3).err
 
 
+@pytest.mark.parametrize(("low", "is_warned"), [(1, True), (0, False)])
+def test_an_idle_time_without_a_minimum_of_zero_gets_a_warning(client, capsys, low, is_warned):
+    said = run(client, capsys, f"service autoscale shop_web --min {low} --idle-after 1m").err
+    assert ("--idle-after has no effect until you set --min 0" in said) == is_warned
+
+
 @pytest.mark.parametrize(
     "options",
     ["--min 13", "--min -1", "--max 0", "--cpu 70", "--cpu nan%", "--cpu none", "--off --max 3"],

@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.errors import Invalid
 from meshswarm.model.autoscale import Autoscale, Metric, Period, Target
-from tests.compose.loading import service
+from tests.compose.loading import in_service, loaded, service
 
 WHOLE = """\
 x-meshswarm:
@@ -39,6 +39,13 @@ def test_the_setting_is_read_and_a_service_starts_at_its_minimum():
         ),
         schedule=(Period(cron="0 8 * * 1-5", timezone="Europe/Paris", duration_s=36_000, min=4),),
     )
+
+
+@pytest.mark.parametrize(("low", "count"), [(1, 1), (0, 0)])
+def test_an_idle_time_without_a_minimum_of_zero_gets_a_warning(low, count):
+    text = WHOLE.replace("min: 2", f"min: {low}\n    idle_after: 1m")
+    warnings = loaded(in_service(text)).warnings
+    assert sum("has no effect without `min: 0`" in one for one in warnings) == count
 
 
 @pytest.mark.parametrize(

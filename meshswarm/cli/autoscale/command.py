@@ -139,6 +139,7 @@ async def _change(
     from meshswarm.cli.messages import say
     from meshswarm.cli.output import show
     from meshswarm.cli.rows import effects
+    from meshswarm.entry.services import goes_to_zero
     from meshswarm.entry.traffic import unmeasured
     from meshswarm.model.entry import ENTRY
     from meshswarm.store.commands import PutService
@@ -154,6 +155,8 @@ async def _change(
     show(options, effects(outcome.effects))
     for why in unmeasured(spec, has_entry=ENTRY in view.service_ids):
         say(f"warning: {spec.name}: {why}")
+    if "idle_after_s" in fields and not goes_to_zero(spec):
+        say(f"warning: {spec.name}: --idle-after has no effect until you set --min 0")
     if spec.stack is not None and spec != service.spec:
         say(f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`")
 
