@@ -1,4 +1,4 @@
-"""Real processes follow their load: up by cpu and by a command, and down afterwards."""
+"""Real processes follow their load: up by cpu, memory and a command, and down afterwards."""
 
 from pathlib import Path
 
@@ -20,6 +20,13 @@ services:
     x-meshswarm:
       runtime: process
       autoscale: {{max: 3, target: {{cpu: 1%}}, scale_down_after: 1s}}
+  large:
+    command: sleep 1000
+    stop_signal: SIGKILL
+    deploy: {{resources: {{reservations: {{memory: 6M}}}}}}
+    x-meshswarm:
+      runtime: process
+      autoscale: {{max: 2, target: {{memory: 0.1%}}, scale_down_after: 1s}}
   queue:
     command: sleep 1000
     environment: {{QUEUE: {queue}}}
@@ -41,7 +48,8 @@ def test_replicas_grow_under_load_and_shrink_afterwards(tmp_path: Path) -> None:
     queue.write_text("35\n")
     with dev_cluster(tmp_path, "--nodes", "2") as dev:
         dev.deploy(COMPOSE.format(busy=busy, queue=queue), "--detach")
-        until_serving(dev, t_busy=range(2, 4), t_queue=[4])
+        until_serving(dev, t_busy=range(2, 4), t_large=[2], t_queue=[4])
         busy.unlink()
         queue.write_text("0\n")
-        until_serving(dev, t_busy=[1], t_queue=[1])
+        dev.run("service", "autoscale", "t_large", "--memory", "100%")
+        until_serving(dev, t_busy=[1], t_large=[1], t_queue=[1])

@@ -1,14 +1,16 @@
-"""A service goes to zero replicas and back behind a real Traefik, and no request is lost."""
+"""Services follow their requests behind a real Traefik, also to zero replicas and back."""
 
 import json
 import sys
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from pathlib import Path
+from functools import partial
+from typing import Any
 
 import pytest
 
-from tests.support.dev import Dev, dev_cluster, eventually
+from tests.support.dev import Dev, dev_cluster, eventually, until_serving
 from tests.support.http_entry import Address, Answer, connected, free_ports, load
 from tests.support.patience import PATIENCE_S
 from tools.with_engine import traefik
@@ -31,9 +33,9 @@ http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Size).se
 """
 
 
-def post(address: Address, size: int) -> Answer:
+def post(address: Address, size: int, name: str = "web") -> Answer:
     try:
-        with closing(connected(address, "web.test", None)) as connection:
+        with closing(connected(address, f"{name}.test", None)) as connection:
             connection.request("POST", "/", bytes(size))
             with connection.getresponse() as response:
                 return Answer(response.status, response.read().decode())
@@ -41,24 +43,38 @@ def post(address: Address, size: int) -> Answer:
         return Answer(0, repr(error))
 
 
-def compose() -> str:
+def server(name: str, autoscale: dict[str, Any]) -> dict[str, Any]:
     own = {
         "runtime": "process",
         "port_variables": {"PORT": 80},
-        "http": {"host": "web.test"},
-        "autoscale": {"min": 0, "max": 3, "idle_after": "1s", "target": {"requests_per_s": 500}},
+        "http": {"host": f"{name}.test"},
+        "autoscale": autoscale,
     }
     ports = [f"{free_ports(1)[0]}:80"]
-    web = {"command": [sys.executable, "-c", SERVER], "ports": ports, "x-meshswarm": own}
-    return json.dumps({"services": {"web": web}})
+    return {"command": [sys.executable, "-c", SERVER], "ports": ports, "x-meshswarm": own}
+
+
+def compose() -> str:
+    autoscale = {"min": 0, "max": 3, "idle_after": "1s", "target": {"requests_per_s": 500}}
+    return json.dumps({"services": {"web": server("web", autoscale)}})
+
+
+@pytest.fixture(scope="module")
+def entry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Dev, int]]:
+    """A cluster with an entry, and the entry's port for HTTP."""
+    http, https = free_ports(2)
+    with dev_cluster(tmp_path_factory.mktemp("entry")) as dev:
+        options = (f"--program={traefik()}", f"--http-port={http}", f"--https-port={https}")
+        dev.run("entry", "enable", *options, timeout_s=PATIENCE_S)
+        yield dev, http
 
 
 def replicas(dev: Dev) -> int:
     return next(row["desired"] for row in dev.rows("service", "ls") if row["name"] == "t_web")
 
 
-def test_no_request_is_lost_on_the_way_to_zero_and_back(tmp_path: Path) -> None:
-    http, https = free_ports(2)
+def test_no_request_is_lost_on_the_way_to_zero_and_back(entry: tuple[Dev, int]) -> None:
+    dev, http = entry
     sizes = [0, *range(1, 600_000, 20_000)]
 
     def lost() -> list[Answer]:
@@ -68,20 +84,32 @@ def test_no_request_is_lost_on_the_way_to_zero_and_back(tmp_path: Path) -> None:
             pairs = zip(answers, sizes, strict=True)
             return [one for one, n in pairs if one != Answer(200, str(n))]
 
-    with dev_cluster(tmp_path) as dev:
-        options = (f"--program={traefik()}", f"--http-port={http}", f"--https-port={https}")
-        dev.run("entry", "enable", *options, timeout_s=PATIENCE_S)
-        text = compose()
-        dev.deploy(text)
-        eventually(lambda: replicas(dev) == 0)
-        dev.deploy(text)
-        assert "it is idle, and autoscaling starts it" in dev.run("why", "t_web")
-        assert [] == lost()
-        # A step by hand puts the moment of stopping amid requests.
-        with load(*[lambda: post(("127.0.0.1", http), 50_000)] * 4) as answers:
-            eventually(lambda: len(answers) > 4)
-            dev.run("service", "scale", "t_web=0", "--detach")
-            eventually(lambda: replicas(dev) == 1 and len(dev.tasks("t_web")) == 1)
-            count = len(answers)
-            eventually(lambda: len(answers) > count + 20)
-        assert {(200, "50000")} == {(one.status, one.body) for one in answers}
+    text = compose()
+    dev.deploy(text)
+    eventually(lambda: replicas(dev) == 0)
+    dev.deploy(text)
+    assert "it is idle, and autoscaling starts it" in dev.run("why", "t_web")
+    assert [] == lost()
+    # A step by hand puts the moment of stopping amid requests.
+    with load(*[lambda: post(("127.0.0.1", http), 50_000)] * 4) as answers:
+        eventually(lambda: len(answers) > 4)
+        dev.run("service", "scale", "t_web=0", "--detach")
+        eventually(lambda: replicas(dev) == 1 and len(dev.tasks("t_web")) == 1)
+        count = len(answers)
+        eventually(lambda: len(answers) > count + 20)
+    assert {(200, "50000")} == {(one.status, one.body) for one in answers}
+
+
+def test_latency_and_connections_add_replicas_and_remove_them(entry: tuple[Dev, int]) -> None:
+    dev, http = entry
+    targets = {"latency": {"latency_p95": "1ms"}, "connections": {"connections": 0.00001}}
+    services = {
+        name: server(name, {"max": 2, "scale_down_after": "1s", "target": target})
+        for name, target in targets.items()
+    }
+    dev.deploy(json.dumps({"services": services}), name="by")
+    with load(*(partial(post, ("127.0.0.1", http), 10, name) for name in targets)):
+        until_serving(dev, by_latency=[2], by_connections=[2])
+        dev.run("service", "autoscale", "by_latency", "--latency-p95", "1m")
+        dev.run("service", "autoscale", "by_connections", "--connections", "100")
+        until_serving(dev, by_latency=[1], by_connections=[1])
