@@ -47,6 +47,11 @@ class Metric(Enum):
         return not self.is_of_tasks and self is not Metric.LATENCY
 
     @property
+    def follows_load(self) -> bool:
+        """Return whether the sum over all replicas grows in proportion to the load."""
+        return self in (Metric.CPU, Metric.REQUESTS, Metric.CONNECTIONS)
+
+    @property
     def is_external(self) -> bool:
         """Return whether the measure comes from outside the cluster."""
         return self in (Metric.COMMAND, Metric.PROMETHEUS)
@@ -136,6 +141,8 @@ class Reading:
     """For cpu and memory: how many tasks were measured. Only healthy tasks may be counted."""
     missing: str = ""
     """Why there is no value. Beside a value: why it is incomplete, which forbids a step down."""
+    is_saturated: bool = False
+    """For cpu: the tasks use all that they can, so the load may be larger than the value shows."""
 
     @property
     def number(self) -> float | None:

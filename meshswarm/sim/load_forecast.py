@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.control.autoscale.needs import History, whole
-from meshswarm.control.autoscale.rule import TOLERANCE, Verdict, decide
+from meshswarm.control.autoscale.outlook import TOLERANCE
+from meshswarm.control.autoscale.rule import Verdict, decide
 from meshswarm.control.autoscale.supply import Supply, supply_of
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading

@@ -14,8 +14,10 @@ from itertools import pairwise
 from attrs import frozen
 
 from meshswarm.control.autoscale.needs import History
-from meshswarm.control.autoscale.rule import TOLERANCE, decide
+from meshswarm.control.autoscale.outlook import TOLERANCE
+from meshswarm.control.autoscale.rule import decide
 from meshswarm.control.autoscale.supply import Supply
+from meshswarm.control.autoscale.usage import SATURATED
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Scaling, Target
 from meshswarm.sim.shape import EPOCH_MS
@@ -100,7 +102,9 @@ class ProductionRule:
         if second % LOOK_S:
             return supply.replicas
         value = sample.mean * (sample.tasks if self._metric.is_total else 1)
-        measures = Measures(readings={self._metric: Reading(value=value, tasks=sample.tasks)})
+        is_saturated = self._metric is Metric.CPU and sample.mean >= 100 * SATURATED
+        reading = Reading(value=value, tasks=sample.tasks, is_saturated=is_saturated)
+        measures = Measures(readings={self._metric: reading})
         verdict, self._history = decide(
             self._setting, self._row, supply, measures, self._history, EPOCH_MS + 1_000 * second
         )

@@ -143,10 +143,45 @@ def test_no_step_down_comes_within_the_window_even_with_a_new_leader():
 
 def test_a_step_down_needs_a_quiet_time_that_was_seen_without_a_gap():
     web = Service(setting(connections=10), 4)
-    web.watch(measured(connections=5), 50)
+    web.watch(measured(connections=5), 20)
     web.watch(Measures(), 20)
-    verdict = web.watch(measured(connections=5), 50)
-    assert (web.steps, verdict.waits) == ([], "the load must stay low for another 42 s")
+    verdict = web.watch(measured(connections=5), 20)
+    assert (web.steps, verdict.waits) == ([], "the load must stay low for another 12 s")
+
+
+def test_a_rising_load_gets_its_replicas_before_it_exceeds_the_tolerance():
+    web = Service(setting(requests_per_s=10), 10)
+    for load in range(60, 106):
+        web.watch(measured(requests_per_s=load))
+    note = "the recent load needs 9.5 replicas and rises by 3.0 a minute"
+    said = f"requests_per_s 9.5, target 10; {note}"
+    assert [(step.after, step.message) for step in web.row.steps] == [(12, said)]
+
+
+def test_a_noisy_load_keeps_room_for_its_peaks_until_it_calms_down():
+    web = Service(setting(requests_per_s=10), 12)
+    for _ in range(100):
+        for load in (100, 112, 124, 112, 100, 88, 76, 88):
+            web.watch(measured(requests_per_s=load))
+        web.start()
+    note = "the recent load needs 10.0 replicas and varies by 15%"
+    waits = web.watch(measured(requests_per_s=100)).waits
+    assert (web.steps, waits) == ([13], f"no step down: requests_per_s 7.69, target 10; {note}")
+    web.watch(measured(requests_per_s=95), 1_200)
+    assert web.supply.replicas == 10
+
+
+@pytest.mark.parametrize(("target", "steps"), [(70, [10]), (40, [13]), (95, [])])
+def test_saturated_tasks_ask_for_at_least_twice_their_number(target, steps):
+    web = Service(setting(cpu=target), 5)
+    web.watch(Measures(readings={Metric.CPU: Reading(value=100, tasks=5, is_saturated=True)}), 60)
+    assert web.steps == steps
+
+
+def test_a_low_latency_gives_up_a_quarter_of_the_replicas_at_a_time():
+    web = Service(setting(latency_p95=200), 8)
+    web.watch(measured(latency_p95=10), 600)
+    assert web.steps == [6, 4, 3, 2, 1]
 
 
 def test_after_a_step_down_was_undone_the_load_must_be_low_for_a_whole_window():

@@ -32,6 +32,21 @@ def test_percentages_are_of_the_reservation_else_of_the_limit_else_of_a_core(fie
     assert memory_reading(specs, samples[-1], "") == expected
 
 
+@pytest.mark.parametrize(
+    ("fields", "cores", "is_saturated"),
+    [
+        ({"limits": HALF}, 0.49, True),
+        ({"limits": DOUBLE}, 1.0, False),
+        ({"reservations": HALF}, 0.5, False),
+        ({"reservations": HALF}, 1.0, True),
+        ({}, 1.5, False),
+    ],
+)
+def test_tasks_are_saturated_at_their_limit_else_at_one_core(fields, cores, is_saturated):
+    samples = [sample(0, a=0), sample(1, a=cores)]
+    assert cpu_reading({"a": task_spec(**fields)}, samples, "").is_saturated == is_saturated
+
+
 def test_cpu_is_the_mean_over_all_samples_while_the_tasks_stay_the_same():
     samples = [sample(0, a=0), sample(2, a=2), sample(4, a=2)]
     assert cpu_reading({"a": PLAIN}, samples, "") == Reading(value=50, tasks=1)

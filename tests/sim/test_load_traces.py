@@ -5,7 +5,7 @@ import pytest
 from meshswarm.control.autoscale.supply import Supply
 from meshswarm.model.autoscale import Metric
 from meshswarm.sim.load_traces import HOUR_S, Plant, Sample, Score, traces
-from tools.bench.autoscale_rule import KubernetesRule, compared
+from tools.bench.autoscale_rule import KubernetesRule, better_in, compared
 
 
 @pytest.mark.parametrize("metric", [Metric.CPU, Metric.REQUESTS])
@@ -15,6 +15,29 @@ def test_the_steps_within_a_window_change_their_direction_at_most_once(metric):
     ours = [pairs[0][0] for pairs in scores.values()]
     assert all(score.steps for score in ours)
     assert max(score.most_turns(plant.setting.scale_down_after_s) for score in ours) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("metric", [Metric.CPU, Metric.REQUESTS])
+def test_the_rule_is_better_than_that_of_kubernetes_in_both_figures_on_most_traces(metric):
+    won = {"steps", "ramps", "daily curve", "stuck sensor"}
+    won |= {"rare bursts"} if metric is Metric.REQUESTS else set()
+    scores = compared((one for one in traces(100) if one.name in won), Plant(metric=metric))
+    verdicts = {name: better_in(*zip(*pairs, strict=True)) for name, pairs in scores.items()}
+    assert verdicts == dict.fromkeys(won, "both")
+
+
+def test_a_near_tie_is_not_better():
+    def scores(short_s: int, hours: float) -> list[Score]:
+        return [Score(short_s=short_s, replica_hours=hours, steps=())]
+
+    ours = [scores(91, 98.1), scores(89, 98.1), scores(91, 97.9), scores(89, 97.9)]
+    assert [better_in(one, scores(100, 100)) for one in ours] == [
+        "neither",
+        "time",
+        "hours",
+        "both",
+    ]
 
 
 def test_oscillation_is_counted():

@@ -1,6 +1,6 @@
 """Compare the rule of autoscaling with that of Kubernetes, on the same simulated load traces.
 
-    python3 tools/run.py bench autoscale_rule [--metric requests_per_s] [--hpa-period 2]
+    python3 tools/run.py bench autoscale_rule [--metric requests_per_s] [--start 60]
 
 Nothing is timed, so the figures are the same on every machine.
 """
@@ -8,14 +8,28 @@ Nothing is timed, so the figures are the same on every machine.
 import argparse
 import math
 from collections import defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from statistics import fmean
 
 from meshswarm.control.autoscale.supply import Supply
 from meshswarm.model.autoscale import Metric
-from meshswarm.sim.load_traces import LoadTrace, Plant, ProductionRule, Sample, Score, play, traces
+from meshswarm.sim.load_traces import (
+    LOOK_S,
+    LoadTrace,
+    Plant,
+    ProductionRule,
+    Sample,
+    Score,
+    play,
+    traces,
+)
 
 POLICY_S = 15
 TOLERANCE = 0.1
+
+TIME_MARGIN, HOURS_MARGIN = 0.1, 0.02
+"""A rule is better only if it saves this share of the under-provisioned time, or of the
+replica-hours. The load itself needs most of the hours, so their margin is smaller."""
 
 
 class KubernetesRule:
@@ -61,6 +75,19 @@ def compared(
     return scores
 
 
+def means(scores: Sequence[Score]) -> tuple[float, float]:
+    """Return the mean under-provisioned minutes and the mean replica-hours."""
+    return fmean(one.short_s / 60 for one in scores), fmean(one.replica_hours for one in scores)
+
+
+def better_in(ours: Sequence[Score], theirs: Sequence[Score]) -> str:
+    """Return the figures in which the first scores are better by the margins."""
+    (short, hours), (their_short, their_hours) = means(ours), means(theirs)
+    is_quicker = short < (1 - TIME_MARGIN) * their_short
+    is_cheaper = hours < (1 - HOURS_MARGIN) * their_hours
+    return ("neither", "hours", "time", "both")[2 * is_quicker + is_cheaper]
+
+
 def main() -> None:
     """Print a table with the means over the seeds."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -73,19 +100,24 @@ def main() -> None:
     given = parser.parse_args()
     plant = Plant(metric=Metric(given.metric), start_s=given.start)
     seeds = range(given.first_seed, given.first_seed + given.seeds)
-    played = (trace for seed in seeds for trace in traces(seed))
-    scores = compared(played, plant, given.hpa_period, given.hpa_window)
-    print("| Trace | Under-provisioned, min | HPA | Replica-hours | HPA | Better in | Turns |")
-    print("| --- | --- | --- | --- | --- | --- | --- |")
-    for name, pairs in scores.items():
-        sides = list(zip(*pairs, strict=True))
-        short = [sum(one.short_s for one in side) / 60 / len(side) for side in sides]
-        hours = [sum(one.replica_hours for one in side) / len(side) for side in sides]
-        wins = (short[0] < short[1], hours[0] < hours[1])
-        better = ("neither", "hours", "time", "both")[2 * wins[0] + wins[1]]
-        turns = max(one.most_turns(plant.setting.scale_down_after_s) for one in sides[0])
-        figures = " | ".join(f"{number:.1f}" for number in (*short, *hours))
-        print(f"| {name} | {figures} | {better} | {turns} |")
+    played = [trace for seed in seeds for trace in traces(seed)]
+    print(f"Each cell: meshswarm / HPA / HPA that looks every {LOOK_S} s.")
+    print(f"Better: {TIME_MARGIN:.0%} less time, {HOURS_MARGIN:.0%} fewer replica-hours.\n")
+    print("| Trace | Under-provisioned, min | Replica-hours | Steps | Better in | Turns |")
+    print("| --- | --- | --- | --- | --- | --- |")
+    for name, pairs in compared(played, plant, given.hpa_period, given.hpa_window).items():
+        ours, theirs = zip(*pairs, strict=True)
+        own = (trace for trace in played if trace.name == name)
+        quick = [play(one, plant, KubernetesRule(plant, LOOK_S, given.hpa_window)) for one in own]
+        sides = (ours, theirs, quick)
+        cells = (
+            " / ".join(f"{means(side)[0]:.2f}" for side in sides),
+            " / ".join(f"{means(side)[1]:.1f}" for side in sides),
+            " / ".join(f"{fmean(len(one.steps) for one in side):.0f}" for side in sides),
+            f"{better_in(ours, theirs)} / {better_in(ours, quick)}",
+            str(max(one.most_turns(plant.setting.scale_down_after_s) for one in ours)),
+        )
+        print(f"| {name} | {' | '.join(cells)} |")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,12 @@
 """Turn measures into the number of replicas that each target needs, and remember recent needs."""
 
 import math
+from collections.abc import Iterable, Mapping
 
-from attrs import frozen
+from attrs import Factory, frozen
 
 from meshswarm.control.autoscale.supply import Supply
+from meshswarm.control.autoscale.trend import Trend
 from meshswarm.model.autoscale import MAX_SCALED, Measures, Metric, Reading, Target
 
 GAP_MS = 15_000
@@ -15,6 +17,10 @@ UNKNOWN = MAX_SCALED + 1
 
 MAX_LATENCY_RATIO = 2.0
 """Latency grows much faster than load, so it asks for at most this many times the replicas."""
+
+MIN_LATENCY_RATIO = 0.75
+"""A low latency does not show how much room is left, so it asks for at least this share of the
+replicas, rounded down."""
 
 
 @frozen(kw_only=True)
@@ -29,6 +35,8 @@ class Need:
     """With this many replicas the measure would equal the target."""
     missing: str = ""
     """Why the measure is missing or incomplete."""
+    is_saturated: bool = False
+    """The tasks use all the cpu that they can, so `replicas` may be too few."""
 
     def __str__(self) -> str:
         measured = "not measured" if self.measured is None else self.metric.shown(self.measured)
@@ -54,12 +62,15 @@ def need_of(target: Target, measures: Measures, supply: Supply) -> Need:
             missing = f"only {reading.tasks} of {supply.serving} tasks are measured"
     else:
         replicas = min(ratio, MAX_LATENCY_RATIO) * supply.serving
+        if value:
+            replicas = max(replicas, math.floor(MIN_LATENCY_RATIO * supply.serving))
     return Need(
         metric=metric,
         target=target.value,
         measured=value,
         replicas=min(replicas, MAX_SCALED),
         missing=missing,
+        is_saturated=reading.is_saturated,
     )
 
 
@@ -82,6 +93,21 @@ class History:
     """The last look with complete measures."""
     busy_ms: int | None = None
     """The last look at which a command or query reported work, or nothing."""
+    trends: Mapping[Metric, Trend] = Factory(dict)
+
+    def trends_with(self, needs: Iterable[Need], now_ms: int) -> dict[Metric, Trend]:
+        """Return the trends after a look. An incomplete measure adds nothing to its trend."""
+        trends = {}
+        for need in needs:
+            trend = self.trends.get(need.metric)
+            if trend is not None and abs(now_ms - trend.at_ms) > GAP_MS:
+                trend = None
+            if need.metric.follows_load and need.replicas is not None and not need.missing:
+                load = need.replicas
+                trend = trend.after(load, now_ms) if trend else Trend.begun(load, now_ms)
+            if trend is not None:
+                trends[need.metric] = trend
+        return trends
 
     def peaks_with(self, need: int, now_ms: int, keep_ms: int) -> tuple[tuple[int, int], ...]:
         """Return the peaks of the last `keep_ms` after a look with complete measures."""

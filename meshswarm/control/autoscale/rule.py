@@ -1,20 +1,22 @@
 """Decide the next step of one autoscaled service.
 
-Each target needs `serving replicas x measured / target`, and the largest need counts. Steps up come
-at once and are bounded. Steps down wait for the window after the last step up, for a quiet time,
-and for complete measures. So the steps within any window change their direction at most once.
+Each target needs `serving replicas x measured / target`, and the largest need counts. `outlook`
+adds what the measure alone does not show. Steps up come at once and are bounded. Steps down wait
+for the window after the last step up, for a quiet time, and for complete measures. So the steps
+within any window change their direction at most once.
 """
+
+from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
 from meshswarm.control.autoscale.limits import limits_at
 from meshswarm.control.autoscale.needs import History, Need, need_of, whole
+from meshswarm.control.autoscale.outlook import TOLERANCE, Outlook, outlook_of
 from meshswarm.control.autoscale.supply import Supply
+from meshswarm.control.autoscale.trend import Trend
 from meshswarm.control.durations import span
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Scaling, Step, StepReason
-
-TOLERANCE = 0.1
-"""A measure within this share of its target causes no step."""
 
 STEP_FACTOR, STEP_REPLICAS = 4, 4
 """A step up ends at this many times the serving replicas, or at this many more if that is more."""
@@ -22,10 +24,11 @@ STEP_FACTOR, STEP_REPLICAS = 4, 4
 SETTLE_MS = 15_000
 """How long latency has to respond to a step up before it causes another one."""
 
-QUIET_SHARE = 0.3
-"""The share of the window for which the load must have been low before a step down."""
+QUIET_SHARE, QUIET_SHARE_WITH_TRENDS = 0.3, 0.1
+"""The share of the window for which the load must have been low before a step down. It is shorter
+if all targets have a trend, since their outlook leaves room for noise."""
 
-CAREFUL_WINDOWS = 12
+CAREFUL_WINDOWS = 4
 """After a step down had to be undone, the load must be low for a whole window. This lasts for this
 many windows."""
 
@@ -80,23 +83,28 @@ class _Look:
         self._window_ms = round(1_000 * setting.scale_down_after_s)
         self._low, self._high = limits_at(setting, now_ms)
         self._needs = tuple(need_of(target, measures, supply) for target in setting.targets)
-        known = (need for need in self._needs if need.replicas is not None)
-        self._largest = max(known, key=lambda need: need.replicas or 0.0, default=None)
-        self._need = (self._largest and self._largest.replicas) or 0.0
+        self._need = max((need.replicas or 0.0 for need in self._needs), default=0.0)
         self._lacking = next((need for need in self._needs if need.missing), None)
-        self._is_high = self._need > supply.replicas * (1 + TOLERANCE) + 1e-9
-        self.history = self._remembered(history)
+        trends = history.trends_with(self._needs, now_ms)
+        outlooks = [outlook_of(n, trends.get(n.metric), supply.replicas) for n in self._needs]
+        self._kept = max(outlooks, key=lambda one: one.replicas, default=None)
+        urgent = (o for o in outlooks if o.is_high or (o.is_early and not self._is_stuck(o.need)))
+        self._urgent = max(urgent, key=lambda one: one.replicas, default=None)
+        self.history = self._remembered(history, trends)
 
-    def _remembered(self, history: History) -> History:
+    def _remembered(self, history: History, trends: Mapping[Metric, Trend]) -> History:
         now_ms, is_complete = self._now_ms, self._lacking is None
         external = (need for need in self._needs if need.metric.is_external)
         is_busy = history.busy_ms is None or any(n.replicas or n.missing for n in external)
         return History(
-            peaks=history.peaks_with(whole(self._need), now_ms, self._window_ms)
+            peaks=history.peaks_with(
+                self._kept.replicas if self._kept else 0, now_ms, self._window_ms
+            )
             if is_complete
             else history.peaks,
             seen_ms=now_ms if is_complete else history.seen_ms,
             busy_ms=now_ms if is_busy else history.busy_ms,
+            trends=trends,
         )
 
     def verdict(self) -> Verdict:
@@ -109,8 +117,8 @@ class _Look:
             return self._step(after, after, StepReason.LIMIT, message)
         if not replicas and self._measures.waiting and high:
             return self._step(1, 1, StepReason.WOKEN, f"waiting requests: {self._measures.waiting}")
-        if self._is_high:
-            return self._up()
+        if self._urgent is not None:
+            return self._up(self._urgent)
         if not replicas:
             return self._stay(0)
         idle_ms = 0 if low else self._idle_ms()
@@ -124,23 +132,21 @@ class _Look:
             return self._stay(1, f"the last replica stops {when} (idle_after)")
         return self._down()
 
-    def _up(self) -> Verdict:
-        supply, asked = self._supply, whole(self._need)
+    def _up(self, cause: Outlook) -> Verdict:
+        supply, asked = self._supply, cause.replicas
         wanted = min(asked, self._high)
         if wanted == supply.replicas:
             return self._stay(wanted, f"the load needs {asked} replicas; the maximum is {wanted}")
         after = min(wanted, max(STEP_FACTOR * supply.serving, supply.serving + STEP_REPLICAS))
         if after <= supply.replicas:
             return self._stay(wanted, self._not_serving())
-        if why := self._doubt():
+        if why := self._doubt(cause.need):
             return self._stay(wanted, why)
-        return self._step(wanted, after, StepReason.LOAD, str(self._largest))
+        return self._step(wanted, after, StepReason.LOAD, str(cause), cause.need)
 
-    def _doubt(self) -> str:
+    def _doubt(self, need: Need) -> str:
         """Return why the measure is no reason for a step up yet; empty if it is."""
-        need, supply = self._largest, self._supply
-        assert need is not None, "only a measure asks for more"
-        since_ms = self._now_ms - self._row.raised_at_ms
+        supply, since_ms = self._supply, self._now_ms - self._row.raised_at_ms
         if need.metric is Metric.LATENCY and supply.serving < supply.replicas:
             return self._not_serving()
         if need.metric is Metric.LATENCY and since_ms < SETTLE_MS:
@@ -156,7 +162,8 @@ class _Look:
         last = self._row.steps[-1] if self._row.steps else None
         if last is None or need.metric.is_total or need.measured is None:
             return False
-        is_saturated = need.metric is Metric.CPU and need.measured >= SATURATED
+        is_full = need.metric is Metric.CPU and need.measured >= SATURATED
+        is_saturated = is_full or need.is_saturated
         return (last.metric, last.measured) == (need.metric, need.measured) and not is_saturated
 
     def _idle_ms(self) -> int:
@@ -181,14 +188,16 @@ class _Look:
             return self._stay(replicas)
         if why := self._hold():
             return self._stay(wanted, why)
-        quiet_ms = self._quiet_ms()
-        after = max(least, self.history.peak_since(self._now_ms - quiet_ms))
+        kept, quiet_ms = self._kept, self._quiet_ms()
+        if kept is not None and kept.replicas >= replicas:
+            return self._stay(replicas, f"no step down: {kept}")
+        after = max(wanted, self.history.peak_since(self._now_ms - quiet_ms))
         if after >= replicas:
             left_ms = self.history.last_needed_ms(replicas) + quiet_ms - self._now_ms
             return self._stay(wanted, f"the load must stay low for another {span(left_ms)}")
-        if self._largest is None:
+        if kept is None:
             return self._step(wanted, after, StepReason.LIMIT, f"the minimum is {self._low}")
-        return self._step(wanted, after, StepReason.LOAD, str(self._largest))
+        return self._step(wanted, after, StepReason.LOAD, str(kept), kept.need)
 
     def _hold(self) -> str:
         """Return what forbids a step down, however low the load is; empty if nothing does."""
@@ -205,7 +214,9 @@ class _Look:
         reversed_ms = self._row.reversed_at_ms
         if reversed_ms and self._now_ms - reversed_ms < CAREFUL_WINDOWS * self._window_ms:
             return self._window_ms
-        return max(1, round(QUIET_SHARE * self._window_ms))
+        has_trends = all(need.metric.follows_load for need in self._needs)
+        share = QUIET_SHARE_WITH_TRENDS if has_trends else QUIET_SHARE
+        return max(1, round(share * self._window_ms))
 
     def _not_serving(self) -> str:
         supply = self._supply
@@ -225,8 +236,9 @@ class _Look:
             waits=waits,
         )
 
-    def _step(self, wanted: int, after: int, reason: StepReason, message: str) -> Verdict:
-        cause = self._largest if reason is StepReason.LOAD else None
+    def _step(
+        self, wanted: int, after: int, reason: StepReason, message: str, cause: Need | None = None
+    ) -> Verdict:
         step = Step(
             number=self._row.next_number,
             at_ms=self._now_ms,

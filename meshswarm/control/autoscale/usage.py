@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 
+from attrs import evolve
+
 from meshswarm.model.autoscale import Reading
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task_load import Usage
@@ -15,6 +17,10 @@ KEPT_SAMPLES = 3
 
 CORE_NANO_CPUS = 1_000_000_000
 
+SATURATED = 0.95
+"""A task that uses this share of its limit can do no more. Without a limit, the same is assumed of
+a task that is this close to exactly one core: it probably has a single thread."""
+
 
 def cpu_reading(specs: Mapping[str, TaskSpec], samples: Sequence[Sample], why: str) -> Reading:
     """Return the mean percentage of the reservation, else of the limit, else of one core.
@@ -26,7 +32,7 @@ def cpu_reading(specs: Mapping[str, TaskSpec], samples: Sequence[Sample], why: s
     *earlier, present = samples
     same_tasks = (sample for sample in earlier if sample.keys() == present.keys())
     first = next(same_tasks, earlier[-1] if earlier else {})
-    percents = []
+    percents, shares = [], []
     for task_id in specs.keys() & present.keys() & first.keys():
         spec, before, now = specs[task_id], first[task_id], present[task_id]
         # A counter falls if a process has left the task. Its use is then unknown, not low.
@@ -34,7 +40,10 @@ def cpu_reading(specs: Mapping[str, TaskSpec], samples: Sequence[Sample], why: s
             cores = (now.cpu_ns - before.cpu_ns) / (now.at_ns - before.at_ns)
             full = spec.reservations.nano_cpus or spec.limits.nano_cpus or CORE_NANO_CPUS
             percents.append(100 * cores * CORE_NANO_CPUS / full)
-    return _reading(percents, len(specs), why or "a task needs two measurements")
+            share = cores * CORE_NANO_CPUS / (spec.limits.nano_cpus or CORE_NANO_CPUS)
+            shares.append(share if spec.limits.nano_cpus else min(share, 2 - share))
+    reading = _reading(percents, len(specs), why or "a task needs two measurements")
+    return evolve(reading, is_saturated=bool(shares) and fmean(shares) >= SATURATED)
 
 
 def memory_reading(specs: Mapping[str, TaskSpec], present: Sample, why: str) -> Reading:
