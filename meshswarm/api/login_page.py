@@ -3,10 +3,11 @@
 import base64
 import hashlib
 from html import escape
+from http import HTTPStatus
 
 from starlette.responses import HTMLResponse, Response
 
-from meshswarm.errors import MeshswarmError
+from meshswarm.errors import Denied, MeshswarmError
 
 STYLE = """
 :root { color-scheme: light dark; font: 16px/1.5 system-ui, sans-serif }
@@ -29,6 +30,11 @@ HEADERS = {
 HOW = """<p>To log in, run this on a machine that uses the cluster:</p>
 <pre>meshswarm dashboard</pre>"""
 
+REVOKED = """<p>Your client was revoked, or its key belongs to another cluster. An admin can give
+you access again with <code>meshswarm client add NAME</code>.</p>"""
+
+UNREACHED = """<p>Your services may run all the same. Reload this page to try again.</p>"""
+
 
 def not_logged_in() -> Response:
     """Return the page for a browser without a valid session."""
@@ -50,6 +56,19 @@ def failed(title: str, error: MeshswarmError, status: int) -> Response:
     """Return a page with the error and its hint."""
     hint = f"<pre>{escape(error.hint)}</pre>" if error.hint else ""
     return _page(title, f"<p>{escape(error.message)}</p>{hint}", status)
+
+
+def not_forwarded(error: MeshswarmError) -> bytes:
+    """Return the whole response of `meshswarm dashboard` when no manager takes its connection."""
+    reasons = "\n".join((error.message, *error.details))
+    why = f"<pre>{escape(reasons)}</pre>"
+    if isinstance(error, Denied):
+        page = _page("You have no access to this cluster", REVOKED + why, 403)
+    else:
+        page = _page("No manager answers", UNREACHED + why, 503)
+    lines = [f"HTTP/1.1 {page.status_code} {HTTPStatus(page.status_code).phrase}"]
+    lines += [f"{name}: {value}" for name, value in page.headers.items()]
+    return "\r\n".join([*lines, "connection: close", "", ""]).encode() + page.body
 
 
 def _page(title: str, body: str, status: int) -> Response:

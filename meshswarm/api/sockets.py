@@ -6,6 +6,7 @@ import ipaddress
 import json
 import logging
 import os
+import re
 import socket
 import stat
 from collections.abc import Iterator
@@ -20,6 +21,8 @@ BACKLOG = 1_024
 
 LINGER_S = 1.0
 """How long a refused caller has to read the reason."""
+
+_ASKS_FOR_PAGE = re.compile(rb"\naccept: *text/html", re.IGNORECASE)
 
 
 @contextmanager
@@ -97,13 +100,19 @@ def closing_answer(status: int, message: str) -> bytes:
     ).encode()
 
 
-async def refuse(caller: socket.socket, status: int, message: str) -> None:
-    """Send the reason. Closing with unread input would reset the connection, and lose it."""
+async def refuse(
+    caller: socket.socket, status: int, message: str, for_browser: bytes = b""
+) -> None:
+    """Send the reason, or the whole response `for_browser` to a caller that asks for a page.
+
+    Closing with unread input would reset the connection, and lose the answer.
+    """
     loop = asyncio.get_running_loop()
     with suppress(OSError):
         async with asyncio.timeout(LINGER_S):
-            await loop.sock_recv(caller, 1 << 16)
-            await loop.sock_sendall(caller, closing_answer(status, message))
+            head = await loop.sock_recv(caller, 1 << 16)
+            page = for_browser if _ASKS_FOR_PAGE.search(head) else b""
+            await loop.sock_sendall(caller, page or closing_answer(status, message))
             caller.shutdown(socket.SHUT_WR)
             await loop.sock_recv(caller, 1 << 16)
 

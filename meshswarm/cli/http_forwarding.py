@@ -63,9 +63,7 @@ class Forwarder:
             try:
                 link, chunks = await self._opened(name, stack)
             except MeshswarmError as error:
-                reason = "; ".join((error.message, *error.details))
-                self._note(reason)
-                await sockets.refuse(caller, 403 if isinstance(error, Denied) else 503, reason)
+                await self._refuse(caller, error)
                 return
             self._note(f"the dashboard comes from {link.peer.name}")
             with suppress(OSError):  # the browser is gone already
@@ -76,6 +74,14 @@ class Forwarder:
                     self._pass_up(caller, link, name, down), name="to the manager"
                 )
                 down.add_done_callback(lambda _: up.cancel())
+
+    async def _refuse(self, caller: socket.socket, error: MeshswarmError) -> None:
+        from meshswarm.api.login_page import not_forwarded  # starlette takes long to load
+
+        reason = "; ".join((error.message, *error.details))
+        self._note(reason)
+        status = 403 if isinstance(error, Denied) else 503
+        await sockets.refuse(caller, status, reason, not_forwarded(error))
 
     async def _opened(self, name: str, stack: AsyncExitStack) -> tuple[Link, AsyncIterator[Chunk]]:
         """Open a tunnel, to the manager of the last one if it still answers."""

@@ -16,12 +16,13 @@ from meshswarm.api.access import caller_of
 from meshswarm.cli import credential_calls
 from meshswarm.cli.http_forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
-from meshswarm.errors import Denied
+from meshswarm.errors import Denied, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.links import Link
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
-from meshswarm.store.member_commands import PutClientKey
+from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from tests.support.browser import browsing
 from tests.support.http_api import new_client, new_secret, serving
 from tests.support.managers import Managers, managers
 from tests.support.patience import PATIENCE_S
@@ -102,6 +103,39 @@ async def test_a_manager_without_a_connection_is_tried_last(tmp_path, monkeypatc
         assert 200 == (await http.get("/healthz")).status_code
         monkeypatch.undo()
     assert ["the dashboard comes from n2"] == told
+
+
+@pytest.mark.browser
+async def test_an_open_page_says_that_its_client_was_revoked(tmp_path, chromium):
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(cluster.members[0]),
+        viewer_of(cluster) as client,
+        forwarded(client, []) as http,
+        browsing(chromium, str(http.base_url)) as page,
+    ):
+        await page.goto(f"/login/{await credential_calls.new_link(client)}")
+        await page.wait_for_url("/ui/")
+        await cluster.members[0].propose(RemoveMember(member_id=client.member_id))
+        await page.get_by_role("heading", name="You have no access to this cluster").wait_for()
+        answer = await http.post("/ui/do/job-run")
+        assert 403 == answer.status_code
+        assert answer.json()["message"].startswith("no manager knows the key of this client")
+
+
+async def test_a_browser_gets_a_page_if_no_manager_answers(tmp_path, monkeypatch):
+    async def fail(*_):
+        raise Unavailable("no answer", details=["<n1>: it is silent"])
+
+    monkeypatch.setattr(Forwarder, "_opened", fail)
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        viewer_of(cluster) as client,
+        forwarded(client, []) as http,
+    ):
+        answer = await http.get("/ui/", headers={"Accept": "text/html,*/*"})
+    assert (503, True) == (answer.status_code, "<h1>No manager answers</h1>" in answer.text)
+    assert "&lt;n1&gt;: it is silent" in answer.text
 
 
 async def test_only_admins_change_the_credentials_of_others(tmp_path):
