@@ -8,16 +8,18 @@ from attrs import evolve
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.api.dashboard.models.survey import Quorum
 from meshswarm.api.dashboard.models.usage import Usage, with_round
+from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import Rollout, RolloutPhase, UpdateOrder, UpdatePolicy
-from meshswarm.model.service import Revision, RuntimeKind, Service
+from meshswarm.model.service import Mode, Revision, RuntimeKind, Service
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.view import Row, View, build_view
 from tests.support import builders
 from tests.support.builders import NOW_MS
+from tests.support.jobs import job_spec
 
 DAY_S = 86_400
 
@@ -184,6 +186,25 @@ def troubled(now_ms: int = NOW_MS) -> Sketch:
     pulls = {"reason": Reason.PULLING_IMAGE, "message": "61 of 84 MB"}
     home.task(web, 2, "cellar", TaskState.PREPARING, 6, **pulls)
     home.lose("garage", 12, ("cellar", "desk", "attic"))
+    return home
+
+
+def with_jobs(now_ms: int = NOW_MS) -> Sketch:
+    """A job that has not run yet, and a paused one whose second run has failed."""
+    home = empty(now_ms)
+    fires = {"fired_until_ms": now_ms, "next_fire_ms": now_ms + 600_000}
+    home.rows["new"] = Job(id="new", spec=job_spec("s_report"), **fires)
+    home.rows["old"] = Job(id="old", spec=job_spec("s_backup"), runs=2, is_paused=True, **fires)
+    for number, phase, message in ((1, RunPhase.COMPLETE, ""), (2, RunPhase.FAILED, "exit code 1")):
+        run = home.service(f"s_backup-{number}", "restic:0.17", "", mode=Mode.REPLICATED_JOB)
+        home.rows[run.id, "run"] = Run(
+            service_id=run.id,
+            job_id="old",
+            number=number,
+            phase=phase,
+            message=message,
+            started_at_ms=home.ago(DAY_S // number),
+        )
     return home
 
 

@@ -10,6 +10,7 @@ from markupsafe import Markup
 from meshswarm.api.dashboard.models import words
 from meshswarm.api.dashboard.models.host_map import host_map
 from meshswarm.api.dashboard.models.host_page import host_page
+from meshswarm.api.dashboard.models.job_page import job_page
 from meshswarm.api.dashboard.models.overview import NO_STACK, Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene
@@ -21,6 +22,7 @@ from meshswarm.model.access import Access, AccessRole
 TEMPLATES.globals.update(
     service_link=words.service_link,
     host_link=words.host_link,
+    job_link=words.job_link,
     counted=words.counted,
     percent=percent,
     NO_STACK=NO_STACK,
@@ -35,6 +37,7 @@ class Kind(Enum):
 
     OVERVIEW = "overview"
     SERVICE = "service"
+    JOB = "job"
     HOSTS = "hosts"
     HOST = "host"
     TOP = "top"
@@ -72,8 +75,11 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
     if subject.kind is Kind.TOP:
         return (flag(scene),)
     service = survey.view.service_named(subject.name) if subject.kind is Kind.SERVICE else None
-    shown = survey if service is None else survey.states[service.id]
-    return flag(scene), scene.quorum, scene.usage, shown
+    if service is None:
+        return flag(scene), scene.quorum, scene.usage, survey
+    run = survey.view.runs.get(service.id)
+    job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
+    return flag(scene), scene.quorum, scene.usage, survey.states[service.id], job
 
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:
@@ -100,6 +106,8 @@ def _model(scene: Scene, subject: Subject) -> object | None:
     match subject.kind:
         case Kind.SERVICE:
             return service_page(scene, subject.name)
+        case Kind.JOB:
+            return job_page(scene, subject.name)
         case Kind.HOST:
             return host_page(scene, subject.name)
         case Kind.HOSTS:

@@ -93,10 +93,10 @@ class Dashboard:
             return channel.drawing
 
     def knows(self, subject: Subject) -> bool:
-        """Return whether the service or host of a page exists."""
+        """Return whether the service, job or host of a page exists."""
         view = self._backend.view
-        names = view.service_ids if subject.kind is Kind.SERVICE else view.node_ids
-        return not subject.name or subject.name in names
+        names = {Kind.SERVICE: view.service_ids, Kind.JOB: view.job_ids, Kind.HOST: view.node_ids}
+        return not subject.name or subject.name in names[subject.kind]
 
     def check_room(self) -> None:
         """Raise `Unavailable` if no further page may be opened."""
@@ -162,7 +162,7 @@ class Dashboard:
         before = self._scene
         try:
             scene = self._scene = await self._next_scene(before)
-        except Exception:
+        except Exception:  # no browser may wait for ever; `_keep_running` logs it and tries again
             for subject, channel in self._channels.items():
                 channel.sources = ()
                 channel.show(failure(subject))

@@ -36,7 +36,7 @@ def _value(request: Request, name: str) -> str:
 def _subject(request: Request, kind: Kind) -> Subject:
     """Return what the caller asks to see. Raises `Invalid` for a filter that does not exist."""
     access = caller_of(request).access
-    if kind in (Kind.SERVICE, Kind.HOST):
+    if kind in (Kind.SERVICE, Kind.JOB, Kind.HOST):
         name, replica = _value(request, "name"), _value(request, "replica")
         return Subject(kind=kind, access=access, name=name, replica=replica)
     show, number = _value(request, "show"), _value(request, "page") or "1"
@@ -90,6 +90,7 @@ async def _logs(request: Request) -> Response:
 ROUTES = (
     Route("/ui/", _page_of(Kind.OVERVIEW)),  # sessions count only under /ui, and / leads here
     Route("/ui/services/{name}", _page_of(Kind.SERVICE)),
+    Route("/ui/jobs/{name}", _page_of(Kind.JOB)),
     Route("/ui/hosts", _page_of(Kind.HOSTS)),
     Route("/ui/hosts/{name}", _page_of(Kind.HOST)),
     Route("/ui/live/logs", _logs),

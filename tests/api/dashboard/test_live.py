@@ -5,12 +5,14 @@ import json
 from contextlib import AsyncExitStack, aclosing
 
 import pytest
+from attrs import evolve
 from markupsafe import Markup
 
 from meshswarm.api.dashboard import drawing, live, logs
 from meshswarm.api.dashboard.drawing import Kind, Subject, drawing_of
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
-from tests.support.clusters_shown import calm, troubled
+from tests.support.clusters_shown import LED, calm, troubled, with_jobs
 from tests.support.http_api import on_socket
 from tests.support.managers import until
 from tests.support.patience import PATIENCE_S
@@ -71,6 +73,7 @@ async def test_browsers_share_one_drawing_and_a_slow_one_gets_the_whole_page(tmp
         ("/ui/?page=-1", 400, "is not the number of a page"),
         ("/ui/?q=" + "x" * 257, 400, "256 characters at most"),
         ("/ui/hosts/%3Cb%3E", 404, "There is no host &lt;b&gt;."),
+        ("/ui/jobs/gone", 404, "There is no job gone."),
         ("/ui/live/other", 404, "there is no such page"),
     ],
 )
@@ -97,6 +100,27 @@ async def test_a_bug_in_one_page_is_logged_and_leaves_the_others(tmp_path, monke
         assert "This page cannot be drawn." in (await http.get("/ui/hosts")).text
         assert "All is well." in (await http.get("/ui/")).text
         assert "ZeroDivisionError" in caplog.text
+
+
+async def test_a_bug_in_the_survey_is_shown_logged_and_tried_again(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(live, "RETRY_S", 0.01)
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(calm())
+        async with aclosing(stage.dashboard.events(OVERVIEW)) as events:
+            with monkeypatch.context() as patch:
+                patch.setattr(live, "surveyed", lambda *_: 1 / 0)
+                await next_with(events, "This page cannot be drawn.")
+            assert "ZeroDivisionError" in caplog.text
+            await next_with(events, "All is well.")
+
+
+def test_the_page_of_a_run_is_drawn_again_when_only_its_job_changes():
+    home, run = with_jobs(), Subject(kind=Kind.SERVICE, access=Access(), name="s_backup-1")
+    before = Scene(surveyed(home.view(), home.now_ms), LED)
+    home.rows["old"] = evolve(home.rows["old"], is_paused=False)
+    after = evolve(before, survey=surveyed(home.view(), home.now_ms, before.survey))
+    assert drawing.sources_of(before, run) != drawing.sources_of(after, run)
 
 
 async def test_logs_are_read_once_within_limits_and_no_longer_than_shown(tmp_path, monkeypatch):

@@ -12,7 +12,7 @@ from playwright.async_api import expect
 
 from meshswarm.api.dashboard.rendering import now_ms
 from tests.support.browser import DESK, PHONE, browsing
-from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
+from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
 from tests.support.stage import staged
 
 pytestmark = pytest.mark.browser
@@ -41,6 +41,14 @@ STATES = (
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
             "missing": ("/ui/services/gone", "There is no service gone."),
+        },
+    ),
+    (
+        with_jobs,
+        LED,
+        {
+            "job-new": ("/ui/jobs/s_report", "s_report has not run yet. Its next run is on"),
+            "job": ("/ui/jobs/s_backup", "Run 2 of s_backup has failed."),
         },
     ),
     (

@@ -7,17 +7,19 @@ from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.api.dashboard.models import host_map as maps
 from meshswarm.api.dashboard.models import usage as usages
 from meshswarm.api.dashboard.models.host_page import host_page
+from meshswarm.api.dashboard.models.job_page import job_page
 from meshswarm.api.dashboard.models.overview import Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage, curve, with_round
-from meshswarm.model.job import Job, Run, RunPhase
+from meshswarm.model.autoscale import Autoscale, Metric, Scaling, Step, StepReason, Target
+from meshswarm.model.job import Job, Run, RunPhase, Schedule
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from tests.support.builders import NOW_MS
-from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled
+from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
 from tests.support.jobs import job_spec
 from tests.support.shop import Shop
 
@@ -120,7 +122,9 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     assert ("failing", "Revision 2 failed", "1 task failed", command) == row(home)
     home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
     command = "meshswarm service resume web"
-    assert ("changing", "Revision 2", "paused after 0 of 2", command) == row(home)
+    assert ("changing", "Revision 2", "paused with 0 of 2 done", command) == row(home)
+    answer = str(service_page(scene(home), "web").says[0])
+    assert "The update of web to revision 2 is paused. All 2 replicas serve." == answer
 
 
 def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():
@@ -138,6 +142,41 @@ def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():
     assert [new, (paused, "meshswarm job resume s_timed")] == jobs()
     assert ([new], [], []) == (jobs(q="NEW"), jobs(stack="other"), jobs(show="down"))
     assert ["All is well. 2 jobs wait for a run."] == says(home)
+
+
+def test_a_job_has_a_page_before_and_after_its_first_run():
+    home = with_jobs()
+
+    def shown(name):
+        page = job_page(scene(home), name)
+        return str(page.says[0]), [one.label for one in page.buttons], len(page.runs)
+
+    new, paris = home.rows["new"], Schedule(cron="0 3 * * *", timezone="Europe/Paris")
+    home.rows["new"] = evolve(
+        new, spec=evolve(new.spec, schedule=paris), next_fire_ms=1_800_064_800_000
+    )
+    answer = "s_report has not run yet. Its next run is on 2027-01-16 at 03:00 CET."
+    assert (answer, ["Run now", "Pause its schedule"], 0) == shown("s_report")
+    answer = "Run 2 of s_backup has failed. Its schedule is paused."
+    assert (answer, ["Run again", "Resume its schedule"], 2) == shown("s_backup")
+    assert job_page(scene(home), "s_backup-2") is None
+    of_run = [str(one) for one in service_page(scene(home), "s_backup-1").says]
+    assert "This is run 1 of the job s_backup. Its schedule is paused." in of_run
+
+
+def test_an_autoscaled_service_shows_its_limits_and_steps_and_is_not_advised_to_scale():
+    home, web = with_web("attic", replicas=2)
+    setting = Autoscale(min=2, max=10, targets=(Target(metric=Metric.CPU, value=70),))
+    web = home.rows[web.id] = evolve(web, spec=evolve(web.spec, autoscale=setting))
+    step = Step(number=1, at_ms=NOW_MS, before=1, after=2, reason=StepReason.LOAD, message="cpu")
+    home.rows["steps"] = Scaling(service_id=web.id, steps=(step,))
+    home.task(web, 2, age_s=130, reason=Reason.NO_SUITABLE_NODE, message="no room")
+    page = service_page(scene(home), "web")
+    assert ["2 to 10 replicas", "cpu 70%"] in [fact.values for fact in page.facts]
+    assert "autoscaled: from 1 to 2: cpu" == page.events[0].words
+    (scale,) = (one for one in page.buttons if one.verb == "service-scale")
+    assert scale.asks.endswith("Autoscaling goes on from there, with 2 to 10 replicas.")
+    assert ("short", None) == row(home)[::3]
 
 
 def test_a_reason_does_not_say_twice_that_the_host_is_down():

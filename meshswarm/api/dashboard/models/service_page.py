@@ -24,11 +24,13 @@ from meshswarm.api.dashboard.models.words import (
     Stress,
     Tone,
     as_sentence,
+    job_link,
+    next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.why import summary_of
-from meshswarm.control.why_job import why_job
 from meshswarm.entry.services import goes_to_zero
+from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service
 from meshswarm.model.task import Health, Task, TaskState
@@ -140,9 +142,7 @@ def _says(
 ) -> Iterator[Sentence]:
     """Yield the answer, the cause of any trouble, and what else `why` has to say."""
     service, tone = state.service, state.condition.tone
-    yield Sentence(
-        tone, (state.name, *_predicate(view, state, replicas)), _serving(state, replicas)
-    )
+    yield Sentence(tone, _answer(view, state, replicas), _serving(state, replicas))
     run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
     is_rolling = rollout is not None and rollout.is_under_way
     if tone in (Tone.DOWN, Tone.WARN) or (tone is Tone.MOVE and not is_rolling):
@@ -154,13 +154,22 @@ def _says(
     lines = summary_of(view, service, slots, broken, 0, now_ms)[1:]  # the answer has the first
     if rollout is not None and rollout.phase.is_active and not rollout.failed:
         del lines[:1]  # the bar of the rollout shows its progress
-    if run is not None and run.job_id is not None and run.job_id in view.jobs:
-        lines += why_job(view, view.jobs[run.job_id], now_ms).summary[:1]
+    if run is not None and run.job_id is not None and (job := view.jobs.get(run.job_id)):
+        lead = (f"This is run {run.number} of the job ", job_link(job.spec.name), ".")
+        yield Sentence(Tone.OK, lead, next_run(job))
     if lines := [
         line for line in lines if not (state.cause and line.endswith(f": {state.detail}"))
     ]:
         names = {*view.service_ids, *view.node_ids}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
+
+
+def _answer(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
+    rollout = view.rollouts.get(state.service.id)
+    if state.condition is Condition.CHANGING and rollout and rollout.phase.is_paused:
+        change = "rollback" if rollout.phase.goes_back else "update"
+        return (f"The {change} of {state.name} to revision {rollout.revision} is paused.",)
+    return (state.name, *_predicate(view, state, replicas))
 
 
 def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
@@ -171,8 +180,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
         return (f" is {state.detail}.",)
     if rollout is not None and rollout.is_under_way:
         way = "back to" if rollout.phase.goes_back else "to"
-        doing = "is paused on its way" if rollout.phase.is_paused else "is on its way"
-        return (f" {doing} {way} revision {rollout.revision}.",)
+        return (f" is on its way {way} revision {rollout.revision}.",)
     if state.condition is Condition.CHANGING:
         return (" is changing." if state.serving else " is starting.",)
     if not replicas:
@@ -205,12 +213,18 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     found.append(service_button("restart", "Restart", name, stack, f"Replace all tasks of {name}?"))
     if service.spec.mode is Mode.REPLICATED:
         question = f"How many replicas should {name} have?"
+        if setting := service.spec.autoscale:
+            question += f" Autoscaling goes on from there, with {_limits(setting)}."
         found.append(scale_button("Scale", name, stack, service.spec.replicas, question))
     found.append(service_button("rm", "Remove", name, stack))
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)
     return list(distinct.values())
+
+
+def _limits(setting: Autoscale) -> str:
+    return f"{setting.min:,} to {setting.max:,} replicas"
 
 
 def _progress(view: View, service: Service, replicas: Sequence[Replica]) -> Progress | None:
@@ -276,6 +290,10 @@ def _facts(view: View, service: Service) -> Iterator[Fact]:
     yield Fact("Image" if task.image else "Command", [image_of(task)], is_code=True)
     yield Fact("Revision", [str(service.revision)])
     yield Fact("Mode", [spec.mode.value] if spec.mode is not Mode.REPLICATED else [])
+    if setting := spec.autoscale:
+        targets = [f"{one.metric.value} {one.metric.shown(one.value)}" for one in setting.targets]
+        periods = [str(period).replace("`", "") for period in setting.schedule]
+        yield Fact("Autoscaling", [_limits(setting), *targets, *periods])
     ports = [
         f"{port.published or 'any'} → {port.inside} on {'every' if port.is_ingress else 'its'} host"
         for port in task.ports

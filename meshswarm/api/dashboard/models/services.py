@@ -188,7 +188,7 @@ def _with_cause(
     elif replica.reason is not Reason.NO_SUITABLE_NODE:
         question = f"Replace all tasks of {name}?" if state.serving else ""
         button = service_button("restart", "Try again", name, stack, question)
-    elif state.serving and not service.spec.mode.is_global:
+    elif state.serving and not service.spec.mode.is_global and not service.spec.autoscale:
         button = scale_button(f"Scale to {state.serving}", name, stack, state.serving)
     detail = explanation(view, service, replica, now_ms)
     return evolve(state, cause=replica.cause, reason=replica.reason, detail=detail, button=button)
@@ -216,7 +216,7 @@ def _of_a_rollout(
     done = f"{rollout.well:,} of {state.desired:,}"
     state = evolve(state, condition=Condition.CHANGING, cause=cause)
     if rollout.phase.is_paused:
-        return evolve(state, detail=f"paused after {done}", button=resume)
+        return evolve(state, detail=f"paused with {done} done", button=resume)
     step = "".join(f", {name}.{one.name} {one.cause.lower()}" for one in waiting[:1])
     pause = service_button("pause", "Pause", name, stack)
     return evolve(state, detail=f"{done} done{step}", button=pause)

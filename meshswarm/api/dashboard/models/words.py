@@ -1,10 +1,14 @@
 """Build the sentences with which pages begin."""
 
 from collections.abc import Iterable, Sequence
+from datetime import datetime
 from enum import StrEnum
 from urllib.parse import quote
 
 from attrs import frozen
+
+from meshswarm.cron import zone_named
+from meshswarm.model.job import Job
 
 MAX_NAMED = 3
 """How many names a sentence lists. It counts the others."""
@@ -74,6 +78,24 @@ def service_link(name: str) -> Link:
 def host_link(name: str) -> Link:
     """Return the link to a host's page."""
     return Link(name, f"/ui/hosts/{quote(name, safe='')}")
+
+
+def job_link(name: str) -> Link:
+    """Return the link to a job's page."""
+    return Link(name, f"/ui/jobs/{quote(name, safe='')}")
+
+
+def next_run(job: Job) -> str:
+    """Return when the job runs next. It names the time, since a calm page is not drawn again."""
+    schedule = job.spec.schedule
+    if schedule is None:
+        return "It has no schedule."
+    if job.is_paused:
+        return "Its schedule is paused."
+    if job.next_fire_ms is None:
+        return "The time of its next run is not known."
+    at = datetime.fromtimestamp(job.next_fire_ms / 1_000, zone_named(schedule.timezone))
+    return f"Its next run is on {at:%Y-%m-%d} at {at:%H:%M %Z}."
 
 
 def counted(number: int, one: str, many: str = "") -> str:
