@@ -6,12 +6,14 @@ A line of NOTES is a JSON object: when (`at`, seconds of the monotonic clock), h
 processor's time of this thread (`ms`) and by the clock (`wall_ms`), the longest call in that turn
 (`what`), how much of it was the garbage collector's (`collecting_ms`), and in which functions the
 loop was seen after its first 20 ms (`seen`, the most frequent first). What other processes take of
-a busy host counts by the clock alone.
+a busy host counts by the clock alone. A collection in another thread stops the loop too, so it gets
+a line of its own.
 """
 
 import asyncio
 import gc
 import json
+import os
 import selectors
 import sys
 import threading
@@ -46,7 +48,7 @@ class Watch:
     """Measures the turns of the event loop."""
 
     def __init__(self, notes: Path) -> None:
-        self._notes = notes.open("a", buffering=1, encoding="utf-8")
+        self._notes = os.open(notes, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         self._longest_s, self._what = 0.0, ""
         self._collecting_s = self._collects_at = self._woke_at = 0.0
         self._is_awake = False
@@ -97,10 +99,17 @@ class Watch:
 
     def _note_collection(self, phase: str, about: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
-        now = time.thread_time()
-        if phase == "stop" and threading.current_thread() is threading.main_thread():
-            self._collecting_s += now - self._collects_at
-        self._collects_at = now
+        now, thread = time.thread_time(), threading.current_thread()
+        took_s, self._collects_at = now - self._collects_at, now
+        if phase == "stop" and thread is threading.main_thread():
+            self._collecting_s += took_s
+        elif phase == "stop" and (ms := round(1_000 * took_s, 1)) >= LEAST_MS:
+            what = f"a collection of generation {about['generation']} in the thread {thread.name}"
+            times = dict.fromkeys(("ms", "wall_ms", "collecting_ms"), ms)
+            self._write({"at": time.monotonic(), **times, "what": what, "seen": {}})
+
+    def _write(self, row: dict[str, object]) -> None:
+        os.write(self._notes, f"{json.dumps(row)}\n".encode())  # one call, for any thread
 
     def _note(self, took_ms: float, wall_ms: float) -> None:
         if took_ms >= LEAST_MS or wall_ms >= LEAST_WALL_MS:
@@ -112,7 +121,7 @@ class Watch:
             }
             row["collecting_ms"] = round(1_000 * self._collecting_s, 1)
             row["seen"] = dict(self._seen.most_common(STACKS))
-            print(json.dumps(row), file=self._notes)
+            self._write(row)
         self._seen.clear()
 
 

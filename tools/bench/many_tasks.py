@@ -83,6 +83,16 @@ def measured(lab: Lab) -> Iterator[None]:
         yield
 
 
+def long_turns(lab: Lab, since: float) -> list[dict[str, Any]]:
+    """Return the long turns of the measured managers since this time of the monotonic clock."""
+    lines = [
+        json.loads(line)
+        for file in lab.directory.glob("n*/held.jsonl")
+        for line in file.read_text(encoding="utf-8").splitlines()
+    ]
+    return [row for row in lines if row["at"] >= since]
+
+
 def _await_leader(lab: Lab) -> None:
     """Return once the managers answer; each attempt has the client's patience."""
     for _ in range(ATTEMPTS - 1):
@@ -126,7 +136,7 @@ class Bench:
         at, began = time.monotonic(), time.perf_counter()
         await self._client.propose(step.command)
         elapsed_s = await self._watcher.seen(step.is_done, LOOK_S) - began
-        turns = self._turns(at)
+        turns = long_turns(self._lab, at)
         longest = max(turns, key=itemgetter("ms"), default=NO_TURN)
         emit(
             "many_tasks",
@@ -146,15 +156,6 @@ class Bench:
         service = self._watcher.view.service_named("many")
         assert service is not None, "the service is gone"
         return service.id
-
-    def _turns(self, since: float) -> list[dict[str, Any]]:
-        """The long turns of all managers' loops since then."""
-        lines = [
-            json.loads(line)
-            for file in self._lab.directory.glob("n*/held.jsonl")
-            for line in file.read_text(encoding="utf-8").splitlines()
-        ]
-        return [row for row in lines if row["at"] >= since]
 
     async def _elections(self) -> int:
         answers = await self._client.statuses()
