@@ -9,6 +9,7 @@ from attrs import evolve
 
 from meshswarm.api import server, sockets
 from meshswarm.api.backend import LOCAL_ADMIN
+from meshswarm.cli.http_forwarding import listening
 from meshswarm.errors import Denied
 from meshswarm.model.access import Access, AccessRole
 from tests.support.http_api import on_socket, serving
@@ -58,6 +59,19 @@ async def test_a_server_that_is_off_opens_no_socket(tmp_path):
         serving(cluster.members[0], enabled=False) as backend,
     ):
         assert not backend.settings.http_socket.exists()
+
+
+async def test_no_port_is_public_without_a_setting(tmp_path, monkeypatch):
+    with listening() as forwarded:
+        assert "127.0.0.1" == forwarded.getsockname()[0]
+    families, listen = [], socket.socket.listen
+    async with managers(tmp_path, count=1) as cluster:
+        monkeypatch.setattr(
+            socket.socket, "listen", lambda one, *n: families.append(one.family) or listen(one, *n)
+        )
+        async with serving(cluster.members[0]) as backend, on_socket(backend) as http:
+            assert 200 == (await http.get("/ui/")).status_code
+    assert [socket.AF_UNIX] == families
 
 
 def test_the_socket_is_private_and_replaces_only_a_dead_one(tmp_path):
