@@ -20,6 +20,7 @@ from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
+from meshswarm.cluster.collector_freeze import CollectorFreeze
 from meshswarm.errors import Unavailable
 
 log = logging.getLogger("meshswarm.api")
@@ -187,7 +188,11 @@ class Dashboard:
         """Return the present scene; `before` if that is the same, or while the dashboard rests."""
         view, quorum, usage = self._backend.view, quorum_of(self._backend), self.measurer.usage
         if before is None:
-            return Scene(await self._work(partial(surveyed, view, now_ms())), quorum, usage)
+            survey = await self._work(partial(surveyed, view, now_ms()))
+            # A survey has two objects for each task, and no cycles. A collection that inspects
+            # them stops the event loop. Later surveys share most of these objects.
+            CollectorFreeze().note(len(view.tasks))
+            return Scene(survey, quorum, usage)
         survey, now_s = before.survey, time.monotonic()
         is_old = not survey.is_calm and now_ms() - survey.at_ms >= RETELL_MS
         if now_s < self._time_at:
