@@ -269,7 +269,17 @@ async def test_a_held_request_reaches_the_next_task_as_any_other_does(
         assert await asyncio.to_thread(post) == seen
 
 
-async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(proxy: Proxy) -> None:
+async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heard: asyncio.Queue[bool] = asyncio.Queue()
+
+    class Watched(holds.Listening):
+        async def is_heard(self, places: Any) -> bool:
+            heard.put_nowait(is_heard := await super().is_heard(places))
+            return is_heard
+
+    monkeypatch.setattr(holds, "Listening", Watched)
     async with listening(proxy) as holds_url:
         publish = partial(proxy.publish, source("z", host("z")), holds_url=holds_url)
         await publish(standing=Standing.WAITING)
@@ -277,6 +287,8 @@ async def test_a_held_request_outlives_a_task_that_fails_before_it_listens(proxy
             held = group.create_task(asyncio.to_thread(proxy.get, "z"))
             await until_waiting(proxy, 1)
             await publish(host_ports={"80/tcp": free_ports(1)[0]})
+            async with asyncio.timeout(PATIENCE_S):
+                assert not await heard.get()
             await publish(standing=Standing.LOST)
             await publish()
         assert 200 == held.result().status
