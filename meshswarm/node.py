@@ -23,6 +23,7 @@ from meshswarm.cluster.autoscale.autoscaler import Autoscaler
 from meshswarm.cluster.autoscale.sources import sources_of
 from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
+from meshswarm.cluster.collector_pace import CollectorPace
 from meshswarm.cluster.data_protection import wrapping_for
 from meshswarm.cluster.journal.check import LIVE
 from meshswarm.cluster.locked_manager import LockedManager
@@ -63,11 +64,11 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-GC_THRESHOLD = (50_000, 20, 50)
+GC_THRESHOLD = (10_000, 0, 0)
 """The thresholds of the garbage collector.
 
-They say after how many new objects the collector checks the young ones, and how often it checks the
-older ones. Rows have no cycles, so the collector finds almost nothing.
+After this many new objects it checks the young ones. It checks the older ones as early as it may,
+so that few of them pile up: see `CollectorPace`.
 """
 
 SWITCH_S = 0.0002
@@ -180,12 +181,13 @@ async def _serve(
                     ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),
+                    ("garbage", CollectorPace()),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),
                 )
                 if part is not None
             ]
             parts.create_task(_stop_when_fenced(fenced), name="fence")
-            _collect_rarely()
+            _start_collector()
             systemd.notify("READY=1")
             log.info("started node=%s id=%s", settings.node.name, settings.me.id)
             await stop.wait()
@@ -205,7 +207,7 @@ async def _serve(
     return roles.again(unlock_key)
 
 
-def _collect_rarely() -> None:
+def _start_collector() -> None:
     """Turn the garbage collector on. It never checks the present objects, which live as long as the
     node."""
     gc.freeze()
