@@ -163,6 +163,7 @@ def _tables() -> "tuple[Table, ...]":
     from meshswarm.store.view import Table
 
     return (
+        Table.MEMBERS,
         Table.NODES,
         Table.NODE_POOLS,
         Table.SERVICES,
@@ -193,17 +194,22 @@ async def _asked(client: "Client", view: "View") -> "list[Event]":
 
     from meshswarm.cli.event_history import asked
 
+    non_users = _non_users(view)
     async with aclosing(client.log(tail=LOG_ENTRIES)) as lines:
         return [
             asked(line.at_ms, line.by, line.words)
             async for line in lines
-            if line.at_ms is not None and _is_user(view, line.by)
+            if line.at_ms is not None and line.by not in non_users
         ]
 
 
-def _is_user(view: "View", by: str) -> bool:
-    """Return whether a command came from a client. Nodes propose commands under their own names."""
-    return by not in view.node_ids and by not in ("raft", "?")
+def _non_users(view: "View") -> set[str]:
+    """Return the authors of commands that are not clients: nodes, also removed ones, and Raft."""
+    from meshswarm.model.member import MemberRole
+
+    clients = {one.name for one in view.members.values() if one.role is MemberRole.CLIENT}
+    nodes = {one.name for one in view.members.values()} - clients
+    return {*nodes, *view.node_ids, "raft", "?"}
 
 
 async def _follow(
@@ -236,11 +242,15 @@ async def _follow_log(
 
     from meshswarm.cli.event_history import asked
     from meshswarm.ids import Index
+    from meshswarm.store.view import Table
 
+    non_users = _non_users(view)
     lines = client.log(start=Index(view.index + 1), follow=True)
     async with aclosing(lines) as entries:
         async for line in entries:
-            if line.at_ms is not None and _is_user(view, line.by):
+            if line.by not in non_users:  # it may be a node that has joined meanwhile
+                non_users = _non_users(await client.read(Table.MEMBERS, Table.NODES))
+            if line.at_ms is not None and line.by not in non_users:
                 event = asked(line.at_ms, line.by, line.words)
                 show(wanted.chosen([event] if is_meant(event) else []))
 

@@ -14,6 +14,7 @@ from meshswarm.cli.main import main
 from meshswarm.cli.timestamps import instant_of
 from meshswarm.control.node_events import leads, node_events
 from meshswarm.ids import Index, NodeId, Term
+from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState
 from meshswarm.store.commands import (
@@ -267,6 +268,21 @@ def test_users_and_objects_are_told_together(client: FakeClient, capsys: Capture
     assert not any("blog_web" in line or "report from" in line for line in lines)
     assert main(["events", "-n", "2", "-o", "name"], client.connect) == 0
     assert [f"{WEB}.1", f"{WEB}.1"] == capsys.readouterr().out.split()
+
+
+def test_a_removed_node_is_no_user_but_a_client_of_its_name_is(
+    client: FakeClient, capsys: Capture
+) -> None:
+    gone = Member(
+        id=NodeId("gone"), name="ops", role=MemberRole.WORKER, public_key=b"", removed_at_ms=1
+    )
+    client.view = evolve(client.view, members=client.view.members.set(gone.id, gone))
+    assert main(["events"], client.connect) == 0
+    assert "asked:" not in capsys.readouterr().out
+    user = evolve(gone, id=NodeId("user"), role=MemberRole.CLIENT, removed_at_ms=None)
+    client.view = evolve(client.view, members=client.view.members.set(user.id, user))
+    assert main(["events"], client.connect) == 0
+    assert "asked: put stack shop" in capsys.readouterr().out
 
 
 def test_for_programs_each_event_is_an_object_in_a_line(
