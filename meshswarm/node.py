@@ -154,8 +154,7 @@ async def _serve(
     _stop_on_signals(roles)
     peers = start.peers if restored else (*start.peers, *_admins(data_dir, start))
     endpoint = _endpoint(settings, keys, data_dir, peers)
-    fenced: asyncio.Future[Conflict] = asyncio.get_running_loop().create_future()
-    endpoint.on_fenced(fenced.set_result)
+    fenced = _fence_of(endpoint)
     if restored is None:
         _stand_in(settings, endpoint, data_dir, start, roles)
     try:
@@ -205,6 +204,13 @@ async def _serve(
     if manager is not None:
         unlock_key = manager.protection.unlock_key
     return roles.again(unlock_key)
+
+
+def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
+    """Return a future for the error with which the cluster shuts this node out."""
+    fenced: asyncio.Future[Conflict] = asyncio.get_running_loop().create_future()
+    endpoint.on_fenced(fenced.set_result)
+    return fenced
 
 
 def _start_collector() -> None:
