@@ -188,9 +188,10 @@ class Dashboard:
         """Return the present scene; `before` if that is the same, or while the dashboard rests."""
         view, quorum, usage = self._backend.view, quorum_of(self._backend), self.measurer.usage
         if before is None:
+            # A survey has two objects for each task, and no cycles. It causes collections, which
+            # stop the event loop. Keep the recent rows out of them, and then the survey itself.
+            CollectorFreeze().note(len(view.tasks))
             survey = await self._work(partial(surveyed, view, now_ms()))
-            # A survey has two objects for each task, and no cycles. A collection that inspects
-            # them stops the event loop. Later surveys share most of these objects.
             CollectorFreeze().note(len(view.tasks))
             return Scene(survey, quorum, usage)
         survey, now_s = before.survey, time.monotonic()

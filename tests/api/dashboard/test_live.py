@@ -1,7 +1,9 @@
 """The streams of the pages: what they share, what they send, and their limits."""
 
 import asyncio
+import gc
 import json
+import sys
 from contextlib import AsyncExitStack, aclosing
 from types import SimpleNamespace
 
@@ -126,7 +128,24 @@ async def test_only_the_first_survey_is_excluded_from_garbage_collection(tmp_pat
             await next_with(events, "All is well")
             stage.show(troubled())
             await next_with(events, "1 down")
-    assert [25] == noted
+    assert [25, 25] == noted
+
+
+@pytest.mark.parametrize("kind", Kind)
+def test_a_drawing_leaves_no_garbage_that_holds_its_view(kind):
+    """Managers freeze all objects now and then, and such a view would never be freed."""
+    home = with_jobs() if kind is Kind.JOB else troubled()
+    name = {Kind.SERVICE: "shop_web", Kind.JOB: "s_backup", Kind.HOST: "cellar"}.get(kind, "")
+    view = home.view()
+    scene = Scene(surveyed(view, home.now_ms), LED)
+    before = sys.getrefcount(view)
+    gc.disable()
+    try:
+        drawing.drawn(scene, Subject(kind=kind, access=Access(), name=name))
+        after = sys.getrefcount(view)
+    finally:
+        gc.enable()
+    assert before == after
 
 
 def test_the_page_of_a_run_is_drawn_again_when_only_its_job_changes():
