@@ -76,6 +76,31 @@ async def test_networks_of_a_deploy_are_listed_once_beside_those_of_the_engine(
         assert ["ingress", "bridge"] == await names(http)
 
 
+async def test_inspect_lists_the_containers_of_the_host_and_its_own_endpoint(tmp_path, monkeypatch):
+    local = {
+        "Id": "e1",
+        "Labels": {MADE_FOR: "back"},
+        "IPAM": {"Config": [{"Subnet": "10.208.16.0/20", "Gateway": "10.208.16.4"}]},
+        "Containers": {"c1": {"Name": "web.1.x", "IPv4Address": "10.208.22.1/20"}},
+    }
+
+    class Engine:
+        async def version(self):
+            return {"ApiVersion": "1.47"}
+
+        async def ask(self, target):
+            return {"/networks": [{"Id": "e0", "Labels": None}, local], "/networks/e1": local}[
+                target
+            ]
+
+    monkeypatch.setattr("meshswarm.api.docker.networks.engine_of", lambda _request: Engine())
+    async with api(tmp_path) as (_, http):
+        await http.post("/networks/create", json=BACK)
+        shown = (await http.get("/networks/back")).json()["Containers"]
+    addresses = {one["Name"]: one["IPv4Address"] for one in shown.values()}
+    assert {"web.1.x": "10.208.22.1/20", "back-endpoint": "10.208.16.4/20"} == addresses
+
+
 async def test_there_is_one_ingress_network_which_can_be_replaced(tmp_path):
     own = {"Name": "door", "Driver": "overlay", "Ingress": True}
     web = {

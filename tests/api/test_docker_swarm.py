@@ -82,7 +82,11 @@ async def test_leaving_by_force_empties_a_cluster_of_one_node_until_init(tmp_pat
         for path in ("/swarm", "/nodes"):
             assert 503 == (await http.get(path)).status_code
 
-        body = {"SubnetSize": 26, "Spec": {"Raft": {"SnapshotInterval": 5}}}
+        body = {
+            "SubnetSize": 26,
+            "Spec": {"Raft": {"SnapshotInterval": 5}},
+            "ForceNewCluster": True,
+        }
         assert manager.keys.id == (await http.post("/swarm/init", json=body)).json()
         swarm = (await http.get("/swarm")).json()
         assert (26, 5) == (swarm["SubnetSize"], swarm["Spec"]["Raft"]["SnapshotInterval"])

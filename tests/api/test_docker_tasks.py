@@ -9,7 +9,9 @@ from meshswarm.api.docker import tasks
 from meshswarm.api.docker.filters import parse_filters
 from meshswarm.api.docker.service_rows import service_row, service_status
 from meshswarm.api.docker.specs.names import network_id
+from meshswarm.api.docker.swarm_json import INIT_AT_MS
 from meshswarm.api.docker.task_rows import TaskWriter
+from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.network import Network, NetworkUse, Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
@@ -90,6 +92,16 @@ def test_proxies_and_scrapers_find_addresses_and_ports():
     assert "c1" == task["Status"]["ContainerStatus"]["ContainerID"]
     virtual = {"NetworkID": network_id("shop_default"), "Addr": "10.208.20.1/20"}
     assert [virtual] == service_row(VIEW, WEB)["Endpoint"]["VirtualIPs"]
+
+
+def test_tasks_that_still_stop_after_leave_are_not_part_of_the_next_swarm():
+    swarm = DockerSwarm(posted=json.dumps({INIT_AT_MS: builders.NOW_MS}))
+    after = evolve(VIEW, docker_swarms=VIEW.docker_swarms.set(swarm.name, swarm))
+    old, new = (
+        {json.loads(one)["ID"] for one in tasks.task_list(view, parse_filters("", ())) if one}
+        for view in (VIEW, after)
+    )
+    assert {"stopping"} == old - new
 
 
 def in_ingress(*, first=NodeState.READY, labels=(), networks=()):

@@ -16,7 +16,7 @@ from meshswarm.api.docker.bodies import LABELS, Json, json_of
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
 from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.query import object_version, out_of_sequence
+from meshswarm.api.docker.query import object_version, out_of_sequence, rpc_error
 from meshswarm.api.docker.replies import head, list_reply, reply
 from meshswarm.api.docker.specs.names import TEMPLATING, file_id
 from meshswarm.api.docker.specs.shape import DRIVER
@@ -95,14 +95,15 @@ class Files:
         labels = _labels_of(posted)
         if TEMPLATING in labels:
             await asyncio.to_thread(_check_template, labels[TEMPLATING], data)
+        taken = Conflict(rpc_error("AlreadyExists", f"{noun} {name} already exists"))
         if name.lower() in map(str.lower, self._table(await self._state(request))):
-            raise Conflict(f"{noun} {name} already exists")
+            raise taken
         command = await self._put(client, name, data, labels, Version(0))
         try:
             await client.propose(command)
         except Conflict:
             if name in self._table(await self._state(request)):
-                raise Conflict(f"{noun} {name} already exists") from None
+                raise taken from None
             raise
         return reply({"ID": file_id(await self._state(request), self.kind, name)}, 201)
 
@@ -118,10 +119,7 @@ class Files:
         same = _relabelled(row, labels, version)
         asked = await self._put(client, row.name, data, labels, version) if data else same
         if posted.get("Name") != row.name or _content(asked) != _content(same):
-            raise Invalid(
-                "only updates to Labels are allowed",
-                hint=f"use a new name, or `meshswarm {self.kind.value} update {row.name} FILE`",
-            )
+            raise Invalid(rpc_error("InvalidArgument", "only updates to Labels are allowed"))
         try:
             await client.propose(same)
         except Conflict:
@@ -178,12 +176,14 @@ class Files:
 def _data_of(posted: Json) -> bytes:
     if posted.get("Driver"):
         raise Invalid("drivers for secrets are not supported", hint="store the content itself")
+    text = posted.get("Data", "")
     try:
-        lines = posted.get("Data", "")
-        data = base64.b64decode(lines.replace("\r", "").replace("\n", ""), validate=True)
+        return base64.b64decode(text.replace("\r", "").replace("\n", ""), validate=True)
     except ValueError:
-        raise Invalid("invalid JSON: Data must be in base64") from None
-    return data
+        wrong = re.search(r"[^A-Za-z0-9+/\r\n]|\Z", text)
+        raise Invalid(
+            f"invalid JSON: Data: illegal base64 data at input byte {wrong and wrong.start()}"
+        ) from None
 
 
 def _check_template(driver: str, data: bytes) -> None:

@@ -4,6 +4,7 @@ These calls read the manager's own state, so that the engine's networks work wit
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -13,7 +14,7 @@ from meshswarm.api.docker import ingress
 from meshswarm.api.docker import swarm_networks as ours
 from meshswarm.api.docker.bodies import Json, conformed, decoded, unknown_fields
 from meshswarm.api.docker.endpoint import check_active, client_for, endpoint, state_for
-from meshswarm.api.docker.engine import USING_THE_ENGINE, engine_of
+from meshswarm.api.docker.engine import USING_THE_ENGINE, NoEngine, engine_of
 from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.passing_on import passed_on, target_of
 from meshswarm.api.docker.query import strict_flag
@@ -105,8 +106,21 @@ async def inspect_network(request: Request) -> Response:
     if mode is not None:
         network = ours.predefined(mode)
     if network is not None and scope in ("", "swarm"):
-        return reply(ours.network_row(backend_of(request).view, network))
+        row = ours.network_row(backend_of(request).view, network)
+        return reply(row | {"Containers": await _endpoints(request, network)})
     return await _to_engine(request, is_possible=scope != "swarm")
+
+
+async def _endpoints(request: Request, network: SwarmNetwork) -> Json:
+    """Return what is in the network on the manager's host: its containers, and the node itself."""
+    if network.is_ingress or network_id(network.name) in ours.MODES:
+        return {}
+    local: Json = {}
+    with suppress(NoEngine):  # the swarm's network exists without it
+        for row in await _of_engine(request, "/networks"):
+            if (row.get("Labels") or {}).get(MADE_FOR) == network.name:
+                local = await engine_of(request).ask(f"/networks/{row['Id']}")
+    return ours.endpoints(network, local)
 
 
 async def create_network(request: Request) -> Response:

@@ -36,9 +36,14 @@ def object_version(request: HTTPConnection, noun: str) -> Version:
     return Version(int(text))
 
 
+def rpc_error(code: str, text: str) -> str:
+    """Return a message as Docker passes it on from its manager. Some clients compare all of it."""
+    return f"rpc error: code = {code} desc = {text}"
+
+
 def out_of_sequence() -> MeshswarmError:
     """Return the error for an update of an outdated version. Clients know its text and status."""
-    return MeshswarmError("rpc error: code = Unknown desc = update out of sequence")
+    return MeshswarmError(rpc_error("Unknown", "update out of sequence"))
 
 
 def instant_ms(request: HTTPConnection, name: str) -> int | None:

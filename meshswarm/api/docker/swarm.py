@@ -16,6 +16,7 @@ from meshswarm.api.docker.query import flag, object_version, out_of_sequence, st
 from meshswarm.api.docker.replies import encoded, reply
 from meshswarm.api.docker.swarm_json import (
     INIT,
+    INIT_AT_MS,
     SPEC,
     cluster_json,
     kept_network,
@@ -81,7 +82,7 @@ async def init_swarm(request: Request) -> Response:
     client, backend = client_for(request, CHANGING_THE_SWARM), backend_of(request)
     body, _ = await json_of(request, INIT)
     view, me = await state_for(request), backend.settings.me.id
-    if body.get("ForceNewCluster"):
+    if body.get("ForceNewCluster") and is_swarm_active(view):
         raise Invalid(
             "a running manager cannot force a new cluster",
             hint="after the loss of most managers: `meshswarm cluster recover`",
@@ -92,7 +93,7 @@ async def init_swarm(request: Request) -> Response:
     row = evolve(
         swarm_of(view),
         has_left=False,
-        posted=encoded({"Spec": kept_spec(spec), **kept_network(body)}),
+        posted=encoded({"Spec": kept_spec(spec), **kept_network(body), INIT_AT_MS: view.clock_ms}),
     )
     locks = body.get("AutoLockManagers") or _wants_lock(spec)
     new_key = os.urandom(UNLOCK_KEY_BYTES) if locks and not view.cluster_locks else None

@@ -7,7 +7,6 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.docker.bodies import COUNT, LABELS, Json, Kept, MapOf
 from meshswarm.api.docker.node_json import address_of
 from meshswarm.api.docker.replies import head
-from meshswarm.api.docker.swarm_networks import INGRESS
 from meshswarm.errors import Invalid
 from meshswarm.model.node import NodeRole
 from meshswarm.store.docker_swarm_rows import is_swarm_active, swarm_of
@@ -19,6 +18,9 @@ WITHOUT_EFFECT = (
 )
 
 CERTIFICATE_NS = 90 * 86_400 * 10**9
+
+INIT_AT_MS = "InitAtMs"
+"""The key in a swarm's settings for the cluster's clock at the last `swarm init`."""
 
 SPEC = {
     "Name": str,
@@ -120,7 +122,7 @@ def cluster_json(view: View, cluster_id: str) -> Json:
     return {
         **head(cluster_id, swarm_version(view), born_ms, row.updated_at_ms or born_ms),
         **_DEFAULT_NETWORK,
-        **{key: value for key, value in posted.items() if key != INGRESS},
+        **{key: value for key, value in posted.items() if key in _DEFAULT_NETWORK},
         "Spec": {"Name": "default", **spec, "EncryptionConfig": lock},
         "TLSInfo": {},
         "RootRotationInProgress": False,

@@ -143,8 +143,10 @@ def declaration(posted: Json) -> DeclaredNetwork:
     if posted.get("Ingress") and driver != "overlay":
         raise Denied("an ingress network needs the driver overlay")
     ipam = posted.get("IPAM", {})
-    if posted.get("ConfigOnly") or posted.get("ConfigFrom") or posted.get("EnableIPv4") is False:
-        raise Invalid("a network for services needs IPv4, and cannot use ConfigOnly or ConfigFrom")
+    if posted.get("EnableIPv4") is False:
+        raise Invalid("IPv4 cannot be disabled in a Swarm scoped network")
+    if posted.get("ConfigOnly") or posted.get("ConfigFrom"):
+        raise Invalid("a network for services cannot use ConfigOnly or ConfigFrom")
     if ipam.get("Driver", "default") != "default":
         raise Invalid("a network for services has the IPAM driver `default`")
     options, is_overlay = posted.get("Options", {}), driver == "overlay"
@@ -223,6 +225,24 @@ def network_row(view: View, network: SwarmNetwork) -> Json:
         "Options": dict(use.driver_options) | posted.get("Options", {}),
         "Labels": dict(use.labels),
     }
+
+
+def endpoints(network: SwarmNetwork, local: Json) -> Json:
+    """Return `Containers`, from the engine's description of its own part of the network.
+
+    As in Swarm, an overlay network also lists the node's own endpoint. Here that is the gateway.
+    """
+    found: Json = dict(local.get("Containers") or {})
+    first, *_ = (local.get("IPAM") or {}).get("Config") or [{}]
+    if found and network.driver == "overlay" and first.get("Gateway"):
+        found[f"lb-{network.name}"] = {
+            "Name": f"{network.name}-endpoint",
+            "EndpointID": "",
+            "MacAddress": "",
+            "IPv4Address": f"{first['Gateway']}/{first['Subnet'].partition('/')[2]}",
+            "IPv6Address": "",
+        }
+    return found
 
 
 def attached_network(view: View, network: SwarmNetwork) -> Json:

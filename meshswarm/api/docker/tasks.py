@@ -1,5 +1,6 @@
 """List and inspect tasks."""
 
+import json
 from collections.abc import Iterator
 
 from starlette.requests import Request
@@ -11,9 +12,11 @@ from meshswarm.api.docker.lookup import find
 from meshswarm.api.docker.replies import list_reply
 from meshswarm.api.docker.service_rows import shown_labels
 from meshswarm.api.docker.specs.names import STACK_LABEL
+from meshswarm.api.docker.swarm_json import INIT_AT_MS
 from meshswarm.api.docker.task_rows import DESIRED_STATES, TaskWriter, desired_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.docker_swarm_rows import swarm_of
 from meshswarm.store.view import View
 
 FILTERS = ("id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date")
@@ -40,6 +43,7 @@ def _rows(
     view: View, owners: list[ServiceId], nodes: set[NodeId], filters: Filters
 ) -> Iterator[str | None]:
     writer = TaskWriter(view)
+    init_at_ms = json.loads(swarm_of(view).posted).get(INIT_AT_MS, 0)
     is_narrow = bool(filters.given.keys() & {"id", "name", "desired-state", "_up-to-date"})
     for service_id in owners:
         service = view.services.get(service_id)
@@ -52,6 +56,7 @@ def _rows(
                 (nodes and task.node_id not in nodes)
                 or (is_narrow and not _passes(view, task, filters))
                 or ((service is None or task.desired is DesiredState.REMOVE) and not _stops(task))
+                or (service is None and task.created_at_ms <= init_at_ms)  # of the swarm before
                 or (service is None and not filters.labelled({STACK_LABEL: task.stack or ""}))
             )
             yield None if is_left_out else writer.text(task)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.query import rpc_error
 from meshswarm.api.docker.specs.merging import merged
 from meshswarm.api.docker.specs.names import check_name
 from meshswarm.api.docker.specs.old_clients import with_newer_fields
@@ -91,7 +92,8 @@ def creation(view: View, posted: Json) -> tuple[PostService, list[str]]:
 
 def name_taken(name: str) -> Conflict:
     """Return Swarm's refusal of a second service with this name."""
-    return Conflict(f"name conflicts with an existing object: service {name} already exists")
+    text = f"name conflicts with an existing object: service {name} already exists"
+    return Conflict(rpc_error("AlreadyExists", text))
 
 
 def update(
