@@ -33,7 +33,7 @@ LOOK_MS, CALM_LOOK_MS = 1_000, 30_000
 
 _WORDS = {
     "adding": "is requested",
-    "draining": "is drained",
+    "draining": "begins to drain",
     "kept": "stays",
     "removing": "is removed",
     "failed": "fails",

@@ -5,6 +5,7 @@ import json
 import pytest
 from attrs import evolve
 
+from meshswarm.cli.autoscale.load_file import assumptions, load_changes
 from meshswarm.cli.main import main
 from meshswarm.control.autoscale.needs import History
 from meshswarm.control.autoscale.rule import decide
@@ -14,9 +15,11 @@ from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Targ
 from meshswarm.model.placement import Placement
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import changes, past
+from meshswarm.sim.load_forecast import Load
 from meshswarm.store.autoscale_commands import StepReplicas
-from meshswarm.store.commands import PutStack
+from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.handlers.autoscale import scaling_of
+from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, managers, stack, then, with_task
 
 SETTING = Autoscale(min=2, max=12, targets=(Target(metric=Metric.CPU, value=70),))
@@ -190,3 +193,12 @@ def test_a_file_of_loads_leads_up_and_down(client, capsys, tmp_path):
 def test_a_wrong_file_of_loads_is_refused(client, capsys, tmp_path, line, said):
     (tmp_path / "load").write_text(line)
     assert said in run(client, capsys, f"simulate --load {tmp_path}/load", 3).err
+
+
+@pytest.mark.parametrize(("line", "is_warned"), [("0s x2 shop_web", False), ("0s x2", True)])
+def test_only_services_that_the_load_acts_on_get_warnings(client, tmp_path, line, is_warned):
+    other = PutService(spec=evolve(service_spec("api"), autoscale=SETTING))
+    view = then(client.view, other)
+    (tmp_path / "load").write_text(line)
+    said = " ".join(assumptions(Load(changes=load_changes(f"{tmp_path}/load")), view))
+    assert ("of shop_web" in said, "of api" in said) == (True, is_warned)

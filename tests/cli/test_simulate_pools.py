@@ -14,7 +14,7 @@ from meshswarm.store.commands import PutService
 from meshswarm.store.view import Table
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient
-from tests.support.pool_world import CPU, World, grown
+from tests.support.pool_world import CPU, World, fall, grown
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ def test_nodes_come_with_the_load_and_go_after_it_and_no_provider_runs(run, load
     assert (60_000, "default") == (pool["assumed"]["start_ms"], pool["assumed"]["basis"])
     asked, ready = seconds_of(found, "is requested"), seconds_of(found, "it is ready")
     assert [60, 60] == [end - begin for begin, end in zip(asked, ready, strict=True)]
-    (fewer,), drained = seconds_of(found, "from 6 to 2"), seconds_of(found, "is drained")
+    (fewer,), drained = seconds_of(found, "from 6 to 2"), seconds_of(found, "begins to drain")
     assert 60 <= drained[0] - fewer <= 62
     assert (2, False) == (web["serving"], web["is_too_few"])
     assert "4 of 6 replicas find no node" == web["too_few_reason"]
@@ -136,7 +136,7 @@ def test_a_failing_provider_keeps_failing_unless_the_user_assumes_otherwise(run)
     world.look(ProviderAnswer(verb=Verb.ADD, node=world.names[0], error="quota"))
     said = run(world, "simulate --scale web=4")
     assert "pool p keeps failing" in said.err
-    assert "fails: no new node for 20 s: `add` failed: quota" in said.out
+    assert "fails: the pool pauses for 20 s: `add` failed: quota" in said.out
     found = run(world, "simulate --scale web=4 --node-start 1s -o json")
     assert 4 == found["services"][0]["serving"]
 
@@ -167,3 +167,22 @@ def test_screens_wrap_between_words_at_80_columns(run, monkeypatch, line):
     said = run(world, line)
     assert [] == [one for one in (said.out + said.err).splitlines() if len(one) > 80]
     assert "but the pool is at its maximum of 3" in " ".join(said.out.split())
+
+
+def test_a_node_that_is_down_shows_in_the_list_and_in_the_first_line(run):
+    world = grown()
+    assert run(world, "node autoscale p").out.startswith("nodes      1 running (min 0, max 3)\n")
+    fall(world, name := world.names[0])
+    world.provide()
+    assert f"down: {name}" in run(world, "node autoscale").out
+    assert "2 running, 1 of them down (min 0, max 3)" in run(world, "node autoscale p").out
+    assert [name] == run(world, "node autoscale p -o json")["down"]
+
+
+def test_an_overdue_host_that_a_new_leader_keeps_has_a_reason(run):
+    world = grown()
+    fall(world, world.names[0])
+    world.provide()
+    world.now_ms += world.pool.spec.remove_down_ms
+    why = run(world, "node autoscale p -o json")["nodes"][0]["why"]
+    assert "it is down, and is removed once the leader has led for " in why

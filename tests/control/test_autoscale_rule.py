@@ -250,3 +250,17 @@ def test_a_schedule_alone_raises_and_lowers_the_replicas():
 def test_a_period_shows_its_duration_in_a_whole_unit(seconds, shown):
     period = Period(cron="0 8 * * *", duration_s=seconds, min=4)
     assert str(period) == f"min 4 from `0 8 * * *` UTC for {shown}"
+
+
+def test_replicas_that_find_no_node_are_the_reason_to_wait():
+    web = Service(setting(connections=10), 6, serving=5, unplaced=1)
+    assert web.watch(measured(connections=60)).waits == "5 of 6 replicas serve; 1 waits for a node"
+
+
+def test_at_the_maximum_a_need_beyond_the_measure_has_its_reason():
+    web = Service(setting(high=4, cpu=85), 4)
+    full = Measures(readings={Metric.CPU: Reading(value=97, tasks=4, is_saturated=True)})
+    assert web.watch(full).waits == (
+        "the load needs 8 replicas; the maximum is 4; "
+        "the tasks are saturated, so the load may be larger"
+    )

@@ -21,7 +21,7 @@ from meshswarm.store.commands import PutService, RemoveService, SetNodeState
 from meshswarm.store.image_commands import PutImage
 from meshswarm.store.pool_commands import StepPool
 from tests.support.builders import node, service_spec
-from tests.support.pool_world import IDLE_MS, JOIN_MS, World, constrained, draining, grown
+from tests.support.pool_world import IDLE_MS, JOIN_MS, World, constrained, draining, fall, grown
 
 DAY_MS = 86_400_000
 MANIFEST = Manifest(config=Blob("sha256:" + "a" * 64, 1), layers=(), platform="linux/amd64")
@@ -33,12 +33,6 @@ def idle(nodes=1):
     world.scale(0)
     world.look()
     return world
-
-
-def fall(world, *names):
-    for name in names:
-        world.dead_since[node(name).id] = world.now_ms - 10_000
-    world.settle()
 
 
 def note(world, after_ms=0, number=0):

@@ -164,7 +164,7 @@ def test_failed_attempts_are_cleaned_up_and_backed_off_until_a_node_is_ready():
     world = World(min_nodes=2)
     world.look()
     world.look(*(ProviderAnswer(verb=Verb.ADD, node=name, error="quota") for name in world.names))
-    assert "no new node for 10 s: `add` failed: quota" == world.pool.events[-1].message
+    assert "the pool pauses for 10 s: `add` failed: quota" == world.pool.events[-1].message
     assert world.provide().why.endswith("next attempt in 10 s")
     world.look(after_ms=10_000)
     (name,) = world.names

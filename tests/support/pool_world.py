@@ -140,5 +140,11 @@ def draining(**fields):
     return world
 
 
+def fall(world, *names):
+    for name in names:
+        world.dead_since[node(name).id] = world.now_ms - 10_000
+    world.settle()
+
+
 def constrained(value):
     return (Constraint(key="node.labels.pool", comparison=Comparison.EQUAL, value=value),)

@@ -23,6 +23,7 @@ SECTIONS = (
             "join_timeout_s": "How long a new node may take",
             "remove_down_s": "How long a node is down until its host is deleted; null for never",
             "running": "Number of nodes in the phase `running`",
+            "down": "Names of the nodes in that phase that are down",
             "coming": "Number of nodes on their way",
             "waiting_tasks": "Number of tasks that need further nodes of this pool",
             "needed_nodes": "Number of further nodes that these tasks need",

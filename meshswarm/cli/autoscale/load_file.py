@@ -82,10 +82,12 @@ def assumptions(load: Load, view: View) -> Iterator[str]:
     """Yield sentences about the model of the load, and about measures that it lacks."""
     yield "assumed: replicas share the load evenly, and all measures but memory grow with it"
     for service in view.sorted_services():
-        for target in service.spec.autoscale.targets if service.spec.autoscale else ():
-            amounts = [load.amount(service, target.metric, one.at_ms) for one in load.changes]
-            name, metric = service.spec.name, target.metric.value
+        name, setting = service.spec.name, service.spec.autoscale
+        changes = [one for one in load.changes if one.service in (None, name)]
+        for target in setting.targets if setting and changes else ():
+            amounts = [load.amount(service, target.metric, one.at_ms) for one in changes]
+            metric = target.metric.value
             if all(amount is None for amount in amounts):
                 yield f"warning: {metric} of {name} is not measured, so the load does not change it"
-            elif not any(amounts) and any(one.value for one in load.changes):
+            elif not any(amounts) and any(one.value for one in changes):
                 yield f"warning: {metric} of {name} is 0 now, and so is any multiple of it"

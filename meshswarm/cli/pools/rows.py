@@ -8,7 +8,9 @@ from meshswarm.cli.options import Format, Options
 from meshswarm.cli.output import WHOLE, Column, Listing, Row, cell, show, terminal_width
 from meshswarm.cli.tables import hanging
 from meshswarm.control.durations import span
-from meshswarm.control.pools.provider_answers import tell_unknown
+from meshswarm.control.pools.down_hosts import down_in_pool
+from meshswarm.control.pools.draft import Draft
+from meshswarm.control.pools.provider_answers import named, tell_unknown
 from meshswarm.control.pools.steps import decide_pool
 from meshswarm.model.node_pool import NodePool, PoolNode, PoolPhase
 from meshswarm.reports.wording import instant, size
@@ -19,7 +21,8 @@ def pools(view: View, now_ms: int) -> Listing:
     """List the pools."""
 
     def note(row: Any) -> str:
-        return "; ".join(filter(None, [row["why"], *row["problems"]]))
+        down = f"down: {named(row['down'])}" if row["down"] else ""
+        return "; ".join(filter(None, [down, row["why"], *row["problems"]]))
 
     return Listing(
         columns=(
@@ -44,6 +47,10 @@ def pool_row(view: View, pool: NodePool, now_ms: int) -> Row:
         state.list_error,
         tell_unknown(state.unknown) if state.unknown else "",
     ]
+    down = down_in_pool(Draft(view, pool, now_ms))
+    # The leader also waits after its election, and clients do not know when that was.
+    overdue = f"it is down, and is removed once the leader has led for {span(spec.join_ms)}"
+    notes = dict(verdict.notes) | {name: verdict.notes.get(name) or overdue for name in down}
     return {
         "name": pool.name,
         "provider": shlex.join(spec.provider),
@@ -59,12 +66,13 @@ def pool_row(view: View, pool: NodePool, now_ms: int) -> Row:
         "join_timeout_s": spec.join_ms / 1_000,
         "remove_down_s": None if spec.remove_down_ms is None else spec.remove_down_ms / 1_000,
         "running": sum(one.phase is PoolPhase.RUNNING for one in state.nodes),
+        "down": down,
         "coming": sum(one.phase.is_coming for one in state.nodes),
         "waiting_tasks": verdict.demand.tasks,
         "needed_nodes": verdict.demand.nodes,
         "why": verdict.why or None,
         "problems": [text for text in problems if text],
-        "nodes": [node_row(one, verdict.notes.get(one.name, ""), now_ms) for one in state.nodes],
+        "nodes": [node_row(one, notes.get(one.name, ""), now_ms) for one in state.nodes],
     }
 
 
@@ -90,13 +98,15 @@ def show_pool(options: Options, row: Any) -> None:
     listing = Listing(columns=columns, rows=row["nodes"], document=row)
     if options.format in (Format.TABLE, Format.WIDE):
         pairs = (f"{key}={value}" for key, value in (row["labels"] | row["devices"]).items())
-        offer = [f"{row['cpus']:g} CPUs", size(row["memory_bytes"]), row["platform"]]
+        cpus = f"{row['cpus']:g} CPU{'s' * (row['cpus'] != 1)}"
+        down = f", {len(row['down'])} of them down" if row["down"] else ""
+        offer = [cpus, size(row["memory_bytes"]), row["platform"]]
         lines = [
-            ("nodes", f"{row['running']} running of {row['min']} to {row['max']}"),
+            ("nodes", f"{row['running']} running{down} (min {row['min']}, max {row['max']})"),
             ("new node", ", ".join([*offer, *row["runtimes"], *pairs])),
             ("provider", row["provider"]),
             ("idle time", span(1_000 * row["idle_s"])),
-            ("down time", _down_time(row["remove_down_s"])),
+            ("if down", _down_time(row["remove_down_s"])),
             ("demand", row["why"] or "no task needs a further node"),
             *(("problem", text) for text in row["problems"]),
         ]
@@ -110,5 +120,5 @@ def show_pool(options: Options, row: Any) -> None:
 
 def _down_time(limit_s: float | None) -> str:
     if limit_s is None:
-        return "the host of a node that is down stays"
-    return f"{span(1_000 * limit_s)}, then the node's host is deleted"
+        return "the node's host stays"
+    return f"the node's host is deleted after {span(1_000 * limit_s)}"

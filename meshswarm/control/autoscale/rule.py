@@ -136,7 +136,8 @@ class _Look:
         supply, asked = self._supply, cause.replicas
         wanted = min(asked, self._high)
         if wanted == supply.replicas:
-            return self._stay(wanted, f"the load needs {asked} replicas; the maximum is {wanted}")
+            why = f"the load needs {asked} replicas; the maximum is {wanted}"
+            return self._stay(wanted, f"{why}; {cause.note}" if cause.note else why)
         after = min(wanted, max(STEP_FACTOR * supply.serving, supply.serving + STEP_REPLICAS))
         if after <= supply.replicas:
             return self._stay(wanted, self._not_serving())
@@ -185,7 +186,7 @@ class _Look:
             return self._stay(replicas, f"{lack}; no step down without measures")
         wanted = max(least, whole(self._need))
         if wanted >= replicas or self._need >= replicas * (1 - TOLERANCE):
-            return self._stay(replicas)
+            return self._stay(replicas, self._not_serving() if self._supply.unplaced else "")
         if why := self._hold():
             return self._stay(wanted, why)
         kept, quiet_ms = self._kept, self._quiet_ms()
@@ -220,9 +221,8 @@ class _Look:
 
     def _not_serving(self) -> str:
         supply = self._supply
-        what = (
-            f"{supply.unplaced} wait for a node" if supply.unplaced else "the others are starting"
-        )
+        waiting = f"{supply.unplaced} wait{'s' * (supply.unplaced == 1)} for a node"
+        what = waiting if supply.unplaced else "the others are starting"
         return f"{supply.serving} of {supply.replicas} replicas serve; {what}"
 
     def _stay(self, wanted: int, waits: str = "") -> Verdict:

@@ -59,7 +59,7 @@ class Draft:
             state = evolve(state, failures=failures, not_before_ms=self.now_ms + pause_ms(failures))
         self.state = state
         pause = span(state.not_before_ms - self.now_ms)
-        self.move(one, PoolPhase.REMOVING, "failed", f"no new node for {pause}: {why}")
+        self.move(one, PoolPhase.REMOVING, "failed", f"the pool pauses for {pause}: {why}")
 
     def command(self) -> StepPool | None:
         """Return the command that makes these changes; None if there are none."""
