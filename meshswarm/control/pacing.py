@@ -22,6 +22,10 @@ dead."""
 MAX_LIGHT = 300
 """How many rows a pass may look at on the event loop: about 10 ms of work."""
 
+MAX_WEIGHED = 5_000
+"""How many tasks a cluster may have for passes on the event loop. To place a single task, a pass
+may have to weigh all others, and this many take about 10 ms."""
+
 
 def is_light(view: View, dirty: frozenset[Key] | None) -> bool:
     """Return whether a pass is short enough for the event loop; a longer one belongs in a thread.
@@ -30,7 +34,7 @@ def is_light(view: View, dirty: frozenset[Key] | None) -> bool:
     """
     if dirty is None:
         return len(view.tasks) <= MAX_LIGHT
-    if len(dirty) > MAX_LIGHT:
+    if len(dirty) > MAX_LIGHT or len(view.tasks) > MAX_WEIGHED:
         return False
     whole = {ServiceId(key) for table, key in dirty if table in _WHOLE}
     rows = (view.tasks.get(TaskId(key)) for table, key in dirty if table is Table.TASKS)

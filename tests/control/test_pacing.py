@@ -55,3 +55,13 @@ def test_a_pass_is_light_that_looks_at_few_rows() -> None:
     of_task = frozenset({(Table.TASKS, str(rows[0].id))})
     looked_at = [(new, of_many), (new, of_web), (full, of_many), (full, of_task), (full, None)]
     assert [False, True, False, True, False] == [is_light(*one) for one in looked_at]
+
+
+def test_no_pass_is_light_if_placing_a_task_weighs_many_others(monkeypatch) -> None:
+    other = service("other", replicas=3)
+    cluster = view([N1], [other, WEB], [task(other, slot, N1) for slot in (1, 2, 3)])
+    of_web = frozenset({(Table.SERVICES, str(WEB.id))})
+    monkeypatch.setattr(pacing, "MAX_WEIGHED", 3)
+    assert is_light(cluster, of_web)
+    monkeypatch.setattr(pacing, "MAX_WEIGHED", 2)
+    assert not is_light(cluster, of_web)
