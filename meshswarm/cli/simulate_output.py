@@ -59,6 +59,11 @@ def preamble(view: View, question: Question) -> Iterator[str]:
     )
     for name, provider in question.providers.items():
         yield f"assumed: {_provider(name, provider)}"
+        if provider.basis != "given" and view.node_pools[name].state.list_error:
+            yield (
+                f"assumed: pool {name} removes no node, since its provider's `list` is failing or "
+                "wrong (--node-start assumes that it works)"
+            )
 
 
 def _provider(pool: str, assumed: AssumedProvider) -> str:

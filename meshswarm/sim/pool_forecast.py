@@ -192,6 +192,9 @@ class SimulatedPools:
     def _provide(self, pool: NodePool) -> Iterator[ProviderAnswer]:
         """Answer the calls that are due, and let the nodes join whose time has come."""
         assumed, now_ms = self._providers[pool.name], self._ideal.log_time_ms()
+        if assumed.basis == "given" and pool.state.list_error:
+            hosts = frozenset(one.name for one in pool.state.nodes).union(pool.state.unknown)
+            yield ProviderAnswer(verb=Verb.LIST, listed=hosts, before=pool.state.nodes)
         due = calls_due(pool, now_ms)
         for one in pool.state.nodes:
             verb = due.get(one.name)

@@ -186,3 +186,12 @@ def test_an_overdue_host_that_a_new_leader_keeps_has_a_reason(run):
     world.now_ms += world.pool.spec.remove_down_ms
     why = run(world, "node autoscale p -o json")["nodes"][0]["why"]
     assert "it is down, and is removed once the leader has led for " in why
+
+
+@pytest.mark.parametrize(("option", "nodes"), [("", 1), ("--node-start 1s", 0)])
+def test_a_failing_list_keeps_idle_nodes_unless_the_user_assumes_otherwise(run, option, nodes):
+    world = grown()
+    world.look(world.listed(error="no answer"))
+    line = f"simulate --scale web=1 {option}"
+    assert nodes == run(world, f"{line} -o json")["pools"][0]["nodes"]
+    assert bool(nodes) == ("pool p removes no node" in run(world, line).err)
