@@ -48,14 +48,12 @@ def duration(text: str) -> float:
 
     The units are those of Go, and d and w as in Compose.
     """
-    if len(text) > 1 and text.startswith("-"):
-        duration(text[1:])
-        raise NotRunnable(f"`{text:.40}` is not a valid duration; it must not be negative")
-    parts = _DURATION_PART.findall(text)
-    if text.removeprefix("+") == "0":
-        return 0.0
-    if not parts or "".join(map("".join, parts)) != text.removeprefix("+"):
+    unsigned = text[1:] if text.startswith(("+", "-")) else text
+    parts = _DURATION_PART.findall(unsigned)
+    if unsigned != "0" and (not parts or "".join(map("".join, parts)) != unsigned):
         raise Unfit(f"`{text:.40}` is not a valid duration; write 90s, 1m30s, 2h or 1d")
+    if text.startswith("-"):
+        raise NotRunnable(f"`{text:.40}` is not a valid duration; it must not be negative")
     seconds = math.fsum(float(number) * _SECONDS[unit] for number, unit in parts)
     if seconds > MAX_DURATION_S:
         raise NotRunnable(f"`{text:.40}` is longer than {MAX_DURATION_S:.0f} seconds")

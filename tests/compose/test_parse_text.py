@@ -28,10 +28,10 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "10", "s", "-1s", "1 s", "1h 5s", "1D", "1M", "5s!", "99999w"]
+    "text", ["", "10", "s", "-1s", "1 s", "1h 5s", "1D", "1M", "5s!", "99999w", "-1", "-"]
 )
 def test_what_is_no_duration(text: str) -> None:
-    with pytest.raises(Unfit):
+    with pytest.raises(Unfit, match=f"`{text}`"):
         parse_text.duration(text)
 
 
