@@ -112,6 +112,8 @@ async def test_the_life_of_a_file(tmp_path, noun):
         refused(await http.post(f"{root}/create", json=template), 400, "line 2 of the template")
         template |= {"Templating": {"Name": "jinja"}}
         refused(await http.post(f"{root}/create", json=template), 400, "no template driver")
+        huge = spec | {"Data": encoded("x" * 2_048_000)}
+        refused(await http.post(f"{root}/create", json=huge), 400, "key has 2048000 bytes; the")
         key = (await http.post(f"{root}/create", json=spec)).json()["ID"]
         refused(await http.post(f"{root}/create", json=spec), 409, "already exists")
         row = (await http.get(f"{root}/{key[:4]}")).json()

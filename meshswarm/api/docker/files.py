@@ -29,6 +29,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, Secret
 from meshswarm.store.commands import PutConfig, PutSecret
 from meshswarm.store.docker_commands import ReleaseFile
+from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
 from meshswarm.store.view import Table, View
 
 IDS_IN_A_TURN = 500
@@ -159,6 +160,10 @@ class Files:
         self, client: Client, name: str, data: bytes, labels: Json, version: Version
     ) -> PutConfig | PutSecret:
         if self.kind is FileKind.CONFIG:
+            if len(data) > MAX_CONFIG_BYTES:  # the command may be too large to reach the store
+                raise Invalid(
+                    f"config {name} has {len(data)} bytes; the limit is {MAX_CONFIG_BYTES}"
+                )
             return PutConfig(name=name, data=data, labels=labels, version=version)
         return await client.sealed(name, data, labels=labels, version=version)
 
