@@ -163,10 +163,12 @@ async def test_each_request_gets_the_status_of_docker_and_a_reason(tmp_path, mon
         ('{{ .Task.Slot | printf "%s%%-%v" .Service.Name }}', "web%-3"),
         ('{{ join "|" .Service.Name "" .Task.Slot | print "<" }}', "<web||3"),
         ('{{ index .Service.Labels "a.b" | print "x" }}', "xy"),
+        ('{{ .Service.Labels.tier }}-{{ printf "%s!" .Service.Labels.tier }}', "front-front!"),
     ],
 )
 def test_a_template_gives_the_text_that_go_gives(template, expected):
-    text = placeholders.with_labels(templates.translated(template), {"a.b": "y"})
+    labels = {"a.b": "y", "tier": "front"}
+    text = placeholders.with_labels(templates.translated(template), labels)
     assert expected == placeholders.filled(text, {".Task.Slot": "3", ".Service.Name": "web"})
 
 
@@ -178,6 +180,7 @@ def test_a_template_gives_the_text_that_go_gives(template, expected):
         "{{ .Task.Slot | }}",
         "{{ .Task.Slot | .Task.ID }}",
         "{{ if .Task.Slot }}{{ end }}",
+        "{{ .Service.Labels.a.b }}",
         '{{ printf "%d" .Task.Slot }}',
         '{{ printf "{%s}" .Task.Slot }}',
         r'{{ "\u0000.Task.Slot\u0000" }}',

@@ -21,6 +21,7 @@ _ACTION = re.compile(
     r"(?P<after>\s?-)?\}\}"
 )
 _WORD = re.compile(rf"{_STRING}|\||[^\s|]+")
+_LABEL = re.compile(rf"{re.escape(placeholders.LABELS)}\.([^\W\d]\w*)")
 _VERB = re.compile("(%.?)", re.DOTALL)
 _MARK = "\0"
 """Encloses a placeholder in a value. Engines allow this character in no variable or path."""
@@ -95,6 +96,8 @@ def _command(words: list[str], piped: list[str]) -> str:
 def _operand(word: str) -> str:
     if word in (*placeholders.KNOWN, placeholders.LABELS):
         return f"{_MARK}{word}{_MARK}"
+    if label := _LABEL.fullmatch(word):
+        return f'{_MARK}index {placeholders.LABELS} "{label[1]}"{_MARK}'
     try:
         if re.fullmatch(_STRING, word):
             text: str = word[1:-1] if word.startswith("`") else json.loads(word)
