@@ -64,7 +64,7 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-GC_THRESHOLD = (10_000, 0, 0)
+GC_THRESHOLD = (5_000, 0, 0)
 """The thresholds of the garbage collector.
 
 After this many new objects it checks the young ones. It checks the older ones as early as it may,

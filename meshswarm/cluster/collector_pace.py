@@ -13,10 +13,10 @@ import gc
 import time
 from collections.abc import Callable
 
-EVERY_S = 0.5
+EVERY_S = 0.25
 """The time between two runs that the clock starts."""
 
-LONG_S = 0.01
+LONG_S = 0.005
 """A run is long if it takes this much processor time."""
 
 MIDDLE, OLDEST = 1, 2
