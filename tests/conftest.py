@@ -13,7 +13,13 @@ from xdist.scheduler import LoadScopeScheduling
 from tests.support import browser, docker_engine, http_entry, rig
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
-hypothesis.settings.register_profile("ci", max_examples=300, deadline=None, derandomize=True)
+hypothesis.settings.register_profile(
+    "ci",
+    max_examples=300,
+    deadline=None,
+    derandomize=True,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],  # some run with the least priority
+)
 hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 

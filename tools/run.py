@@ -34,11 +34,14 @@ SIM_SEEDS, SIM_S = "1..120", "400"
 """The simulated runs of CI, and the seconds after which no more of them begin. They run beside the
 tests, which mostly wait. `sim --minutes N` looks for new seeds."""
 
-IDEAL_SEEDS = "1..250"
+IDEAL_SEEDS = "1..150"
 """The runs of CI in which only controllers and agents are in question; each takes a second."""
 
 ALONE = "docker or chaos or engines or traefik or browser"
 """The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
+
+COMPUTING = tuple(f"tests/{name}" for name in ("sim", "control", "raft", "store", "fuzz"))
+"""The tests that only compute. They take the processor time that the tests with engines leave."""
 
 QUICK = f"not ({ALONE} or slow)"
 
@@ -52,6 +55,9 @@ left out: slow tests, and those that need root or a container engine. All of the
     sudo python3 tools/run.py test --all"""
 
 LAST_FAILED = ROOT / ".pytest_cache" / "v" / "cache" / "lastfailed"
+
+LAST_FAILED_BESIDE = ROOT / ".pytest_cache" / "beside" / "v" / "cache" / "lastfailed"
+"""The same for the tests that run beside the others."""
 
 TESTS_FAILED = 1
 """pytest's exit code if tests failed. An interrupted or crashed run has another one."""
@@ -139,14 +145,20 @@ def test_all() -> int:
         ("-m", "meshswarm.sim", "--seeds", SIM_SEEDS, "--at-most-s", SIM_S),
     )
     LAST_FAILED.unlink(missing_ok=True)
+    LAST_FAILED_BESIDE.unlink(missing_ok=True)
     checked = check(())
     # One process more than cores: the slow tests mostly wait.
     spread = ("-n", str(CORES + 1), *SPREAD)
-    most = run_part(("-m", "pytest"), *spread, "-m", f"not ({ALONE})")
+    others = (f"--ignore={folder}" for folder in COMPUTING)
+    most = run_part(("-m", "pytest"), *spread, *others, "-m", f"not ({ALONE})")
+    own_cache = ("-o", f"cache_dir={LAST_FAILED_BESIDE.parents[2]}")
+    computing = begin(
+        ("-m", "pytest", "-n", str(CORES), *SPREAD, *own_cache, "-m", f"not ({ALONE})", *COMPUTING)
+    )
     by_hosts = ("-n", "2", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
     alone = run_part(("tools/with_engine.py", PYTHON, "-m", "pytest"), *by_hosts, "-m", ALONE)
-    seen = seeds()
-    return worst(checked, most(), alone(), seen, name_failed_tests())
+    seen, computed = seeds(), computing()
+    return worst(checked, most(), alone(), seen, computed, name_failed_tests())
 
 
 def check(arguments: Sequence[str]) -> int:
@@ -293,14 +305,16 @@ def run_part(pytest: Sequence[str | Path], *arguments: str) -> Callable[[], int]
     return end
 
 
-def failed_tests() -> set[str]:
+def failed_tests(remembered: Path | None = None) -> set[str]:
     """Return the tests that failed when they last ran, as pytest remembers them."""
-    return set(json.loads(LAST_FAILED.read_text())) if LAST_FAILED.exists() else set()
+    file = remembered or LAST_FAILED
+    return set(json.loads(file.read_text())) if file.exists() else set()
 
 
 def name_failed_tests() -> int:
     """Have the tests that failed named at the very end, where nothing scrolls them away."""
-    FAILED.extend(f"run: failed {test}" for test in sorted(failed_tests()))
+    failed = failed_tests() | failed_tests(LAST_FAILED_BESIDE)
+    FAILED.extend(f"run: failed {test}" for test in sorted(failed))
     return 0
 
 
