@@ -278,7 +278,11 @@ LIMITS = {
         Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
     ),
     "Docker's API": (
-        Limit("Size of a request for the swarm", _size(exchange.MAX_BODY_BYTES), "Status 500"),
+        Limit(
+            "Size of a request for the swarm; for secrets and configs, after decoding base64",
+            _size(exchange.MAX_BODY_BYTES),
+            "Status 500",
+        ),
         Limit("Values in such a request", _number(bodies.MAX_ITEMS), "Status 400"),
         Limit(
             "Template actions in one value of a service",
