@@ -232,8 +232,8 @@ async def test_a_frame_beyond_the_limit_ends_the_connection_only() -> None:
         name = name_of(home.friend)
         with stranger(home.endpoint.address, home.pair.public, home.friend, name) as raw:
             await push(raw, [b"x" * (LIMITS.payload_bytes_max + 1000)])
+            await eventually(lambda: 1 == home.count("bad_frame"))
             assert await home.answers_its_friend()
-        assert 0 == home.count("bad_frame")
 
 
 async def test_faults_are_logged_once_per_source_and_minute(

@@ -287,7 +287,7 @@ def test_dockers_command_line_deploys_scales_reads_and_removes_a_stack(hosts: Fl
     assert 2 == sum(len(engine.docker(*of_stack).split()) for engine in hosts.engines.values())
     docker("stack", "rm", "t")
     assert "" == docker("secret", "ls", "--quiet", "--filter", "name=t_")
-    assert "" == docker("network", "ls", "--quiet", "--filter", "scope=swarm")
+    assert "ingress\n" == docker("network", "ls", "--format", "{{.Name}}", "-f", "scope=swarm")
     eventually(lambda: not hosts.running("t_web"))
 
 
