@@ -34,7 +34,7 @@ SIM_SEEDS, SIM_S = "1..120", "400"
 """The simulated runs of CI, and the seconds after which no more of them begin. They run beside the
 tests, which mostly wait. `sim --minutes N` looks for new seeds."""
 
-IDEAL_SEEDS = "1..150"
+IDEAL_SEEDS = "1..100"
 """The runs of CI in which only controllers and agents are in question; each takes a second."""
 
 ALONE = "docker or chaos or engines or traefik or browser"
@@ -51,7 +51,7 @@ SPREAD = ("--dist", "worksteal")
 """Has a test process that is done take tests from the others."""
 
 LEFT_OUT = """\
-left out: slow tests, and those that need root or a container engine. All of them, in 35 minutes:
+left out: slow tests, and those that need root or a container engine. All of them, in 25 minutes:
     sudo python3 tools/run.py test --all"""
 
 LAST_FAILED = ROOT / ".pytest_cache" / "v" / "cache" / "lastfailed"

@@ -140,8 +140,10 @@ class Rolling:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bad", [False, True])
-@pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.ROLLBACK])
+@pytest.mark.parametrize(
+    ("action", "bad"),  # the action matters only if the new version is bad
+    [(FailureAction.ROLLBACK, False), (FailureAction.ROLLBACK, True), (FailureAction.PAUSE, True)],
+)
 @pytest.mark.parametrize("order", list(UpdateOrder))
 def test_a_leader_lost_at_any_moment_of_a_rollout_changes_nothing_of_its_end(
     order: UpdateOrder, action: FailureAction, bad: bool

@@ -1,6 +1,6 @@
 """A fixed set of worlds: under faults nothing breaks, and afterwards everything becomes whole.
 
-CI runs many more (`python3 tools/run.py ci`); here is what a laptop can wait for.
+CI runs many more (`python3 tools/run.py test --all`); here is what a laptop can wait for.
 """
 
 import pytest
