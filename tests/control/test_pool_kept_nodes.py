@@ -273,10 +273,29 @@ def test_a_dead_host_stays_while_it_may_run_a_task_that_must_not_run_twice():
 
 
 @pytest.mark.parametrize("state", [NodeState.READY, NodeState.UNSTABLE, NodeState.SUSPECT])
-def test_a_node_that_returns_between_decision_and_commit_stays(state):
+def test_a_node_that_returns_between_decision_and_proposal_stays(state):
     world = idle()
     fall(world, name := world.names[0])
     late = decide_pool(world.view, world.pool, world.now_ms + DAY_MS).step
     world.do(SetNodeState(node_id=node(name).id, state=state, message=""))
     with pytest.raises(Conflict, match=f"is {state.value}, and not drained"):
         world.do(late)
+
+
+@pytest.mark.parametrize("what", ["backup", "image", "job", "unstable"])
+def test_the_store_still_applies_the_steps_that_earlier_leaders_have_logged(what):
+    world = idle()
+    name, phase = world.names[0], PoolPhase.DRAINING
+    if what == "backup":
+        schedule(world, node=name)
+    elif what == "image":
+        world.register("other")
+        push(world, name, "other")
+        fall(world, "other")
+    elif what == "job":
+        world.serve(1, "sum", mode=Mode.REPLICATED_JOB, constraints=constrained("p"))
+    else:
+        world.do(SetNodeState(node_id=node(name).id, state=NodeState.UNSTABLE, message=""))
+        phase = PoolPhase.REMOVING
+    assert world.propose(step_to(world, phase)).error is None
+    assert [phase.value] == world.phases

@@ -2,6 +2,7 @@
 
 from attrs import evolve
 
+from meshswarm.control.pools.kept_nodes import check_step
 from meshswarm.control.pools.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.control.pools.steps import decide_pool
 from meshswarm.model.member import MemberRole
@@ -11,7 +12,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.store.commands import PutService, RegisterNode, ScaleService
 from meshswarm.store.member_commands import JoinCluster, NewMember
-from meshswarm.store.pool_commands import PutPool, PutPoolToken
+from meshswarm.store.pool_commands import PutPool, PutPoolToken, StepPool
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 
@@ -36,6 +37,8 @@ class World(ModelWorld):
         self.do(PutPool(name=name, spec=evolve(spec, **settings)))
 
     def do(self, command):
+        if isinstance(command, StepPool):
+            check_step(self.view, command)  # as the leader does
         if error := self.propose(command).error:
             raise error
 

@@ -12,6 +12,7 @@ from attrs import define
 
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.pools import provider
+from meshswarm.control.pools.kept_nodes import check_step
 from meshswarm.control.pools.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.control.pools.steps import decide_pool
 from meshswarm.errors import MeshswarmError
@@ -108,6 +109,7 @@ class PoolKeeper:
         step = (await asyncio.to_thread(decide_pool, view, pool, now_ms, answers, leading_ms)).step
         self._deciding_s += clock() - began_s
         if step is not None:
+            check_step(self._driver.hub.view, step)
             await self._proposals.propose(step)
             for event in step.events:
                 log.info("%s pool=%s node=%s: %s", event.event, name, event.node, event.message)

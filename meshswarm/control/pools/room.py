@@ -11,6 +11,7 @@ from meshswarm.control.followers import with_followers
 from meshswarm.control.loads import Load, more_of
 from meshswarm.control.max_skew import skew_of
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.pools.kept_nodes import job_on
 from meshswarm.control.schedule import home_of_task
 from meshswarm.control.slots import Slot
 from meshswarm.ids import NodeId
@@ -20,7 +21,6 @@ from meshswarm.model.node import Availability, Node, NodeDescription, NodeRole, 
 from meshswarm.model.node_pool import NodeOffer, NodePool, PoolPhase
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
-from meshswarm.store.pool_rows import job_on
 from meshswarm.store.view import View
 
 _WIRE = Wire(address="192.0.2.1", pool=DEFAULT_POOL, public_key="A" * 43 + "=")

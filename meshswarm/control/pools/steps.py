@@ -8,13 +8,13 @@ from meshswarm.control.durations import span
 from meshswarm.control.liveness import ALWAYS_MS
 from meshswarm.control.pools.down_hosts import down_in_pool, why_host_stays
 from meshswarm.control.pools.draft import PROVIDER_FAILS, Draft
+from meshswarm.control.pools.kept_nodes import why_node_stays
 from meshswarm.control.pools.provider_answers import ProviderAnswer, named, take_answer
 from meshswarm.control.pools.room import Demand, Room
 from meshswarm.ids import digest_id
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.node_pool import NodePool, PoolNode, PoolPhase
 from meshswarm.store.pool_commands import StepPool
-from meshswarm.store.pool_rows import why_kept
 from meshswarm.store.view import Table, View
 
 TABLES = (
@@ -80,7 +80,7 @@ def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode, leading_ms:
         left = span(max(0, one.not_before_ms - draft.now_ms))
         return f"next attempt in {left}: {one.error}" if one.error else "the provider removes it"
     node = draft.row_of(one)
-    kept = why_kept(draft.view, one.node_id) if one.node_id else ""
+    kept = why_node_stays(draft.view, one.node_id) if one.node_id else ""
     if one.phase.is_coming:
         return _follow_coming(draft, one, node, is_kept=bool(kept))
     if node is None or node.state is NodeState.DOWN:

@@ -23,7 +23,7 @@ from meshswarm.model.node_pool import (
 from meshswarm.store.handlers.members import expel_worker, put_join_token
 from meshswarm.store.member_commands import PutJoinToken
 from meshswarm.store.pool_commands import PutPool, PutPoolToken, RemovePool, StepPool
-from meshswarm.store.pool_rows import job_on, why_kept
+from meshswarm.store.pool_rows import why_kept
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
@@ -136,8 +136,6 @@ def _enter(transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolP
         _refuse_working(transaction, one, one.node_id)
         expel_worker(transaction, one.node_id)
     elif phase is PoolPhase.DRAINING:
-        if job := job_on(transaction.view, one.node_id):
-            raise Conflict(f"{one.name} has to stay: it runs the job {job}")
         _switch(transaction, one, Availability.ACTIVE, Availability.DRAIN)
     elif one.phase is PoolPhase.DRAINING:
         _switch(transaction, one, Availability.DRAIN, Availability.ACTIVE)
@@ -150,11 +148,8 @@ def _refuse_working(transaction: Transaction, one: PoolNode, node_id: NodeId) ->
     view, node = transaction.view, transaction.view.nodes.get(node_id)
     if node is None:
         return
-    is_up = (
-        node.state is NodeState.READY if one.phase.is_coming else node.state is not NodeState.DOWN
-    )
-    if is_up and node.availability is not Availability.DRAIN:
-        raise Conflict(f"{one.name} is {node.state.value}, and not drained")
+    if node.state is NodeState.READY and node.availability is not Availability.DRAIN:
+        raise Conflict(f"{one.name} is ready, and not drained")
     for task in view.tasks_on(node_id):
         is_left = node.state is NodeState.DOWN and view.spec_of(task).task.stop_after_s is None
         if not task.status.state.is_terminal and not is_left:
