@@ -71,7 +71,7 @@ class PoolForecast:
     added: tuple[str, ...]
     removed: tuple[str, ...]
     why: str | None
-    """What asks for further nodes in the end, and why they are not added."""
+    """The reason why the pool lacks nodes at the end of the forecast."""
     assumed: AssumedProvider
 
 

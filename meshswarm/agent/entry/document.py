@@ -24,6 +24,7 @@ _RETRY = {"retry": {"attempts": "4", "initialinterval": "10ms"}}
 """Traefik repeats only requests that no task has received."""
 
 _TRIED_TASKS = 8
+"""The most tasks of a service that the agent connects to, to see whether one listens."""
 
 
 @frozen(kw_only=True)
