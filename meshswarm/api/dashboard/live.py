@@ -20,7 +20,6 @@ from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
-from meshswarm.cluster.collector_freeze import CollectorFreeze
 from meshswarm.errors import Unavailable
 
 log = logging.getLogger("meshswarm.api")
@@ -188,12 +187,7 @@ class Dashboard:
         """Return the present scene; `before` if that is the same, or while the dashboard rests."""
         view, quorum, usage = self._backend.view, quorum_of(self._backend), self.measurer.usage
         if before is None:
-            # A survey has two objects for each task, and no cycles. It causes collections, which
-            # stop the event loop. Keep the recent rows out of them, and then the survey itself.
-            CollectorFreeze().note(len(view.tasks))
-            survey = await self._work(partial(surveyed, view, now_ms()))
-            CollectorFreeze().note(len(view.tasks))
-            return Scene(survey, quorum, usage)
+            return Scene(await self._work(partial(surveyed, view, now_ms())), quorum, usage)
         survey, now_s = before.survey, time.monotonic()
         is_old = not survey.is_calm and now_ms() - survey.at_ms >= RETELL_MS
         if now_s < self._time_at:

@@ -5,7 +5,6 @@ import gc
 import json
 import sys
 from contextlib import AsyncExitStack, aclosing
-from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -116,19 +115,6 @@ async def test_a_bug_in_the_survey_is_shown_logged_and_tried_again(tmp_path, mon
                 await next_with(events, "This page cannot be drawn.")
             assert "ZeroDivisionError" in caplog.text
             await next_with(events, "All is well.")
-
-
-async def test_only_the_first_survey_is_excluded_from_garbage_collection(tmp_path, monkeypatch):
-    noted = []
-    monkeypatch.setattr(live, "CollectorFreeze", lambda: SimpleNamespace(note=noted.append))
-    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
-        stage.show(calm())
-        await http.get("/healthz")
-        async with aclosing(stage.dashboard.events(OVERVIEW)) as events:
-            await next_with(events, "All is well")
-            stage.show(troubled())
-            await next_with(events, "1 down")
-    assert [25, 25] == noted
 
 
 @pytest.mark.parametrize("kind", Kind)
