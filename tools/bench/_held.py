@@ -52,7 +52,8 @@ class Watch:
         self._longest_s, self._what = 0.0, ""
         self._collecting_s = self._collects_at = self._woke_at = 0.0
         self._is_awake = False
-        self._seen = Counter[str]()
+        self._seen: list[str] = []
+        """The stacks of this turn. Another thread appends them, which a list allows at any time."""
 
     def install(self) -> None:
         """Measure all loops of this process."""
@@ -95,7 +96,7 @@ class Watch:
             time.sleep(LOOK_S)
             if self._is_awake and time.monotonic() - self._woke_at > SEEN_AFTER_S:
                 frames = traceback.extract_stack(sys._current_frames()[main_thread])[-FRAMES:]
-                self._seen[" > ".join(f"{Path(f.filename).stem}.{f.name}" for f in frames)] += 1
+                self._seen.append(" > ".join(f"{Path(f.filename).stem}.{f.name}" for f in frames))
 
     def _note_collection(self, phase: str, about: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
@@ -120,7 +121,7 @@ class Watch:
                 "what": self._what[:300],
             }
             row["collecting_ms"] = round(1_000 * self._collecting_s, 1)
-            row["seen"] = dict(self._seen.most_common(STACKS))
+            row["seen"] = dict(Counter(self._seen).most_common(STACKS))
             self._write(row)
         self._seen.clear()
 

@@ -6,6 +6,9 @@ waiting  no node takes the tasks: create them, scale by a tenth, update all, rem
 placed   agents run them (`_agents`); also a service whose tasks end at once by themselves (finish)
 one_host  the same as plain processes on the leader's own host, 2,000 of them unless told otherwise
 
+Before the update and after the removal, a join token is made (`other_act`). That wakes parts of a
+manager which have slept meanwhile, and may still hold a state with all the old tasks.
+
 Each line has the seconds until all is done, the microseconds for each task, the longest time that a
 turn of any manager's event loop took by the processor's time (`held_ms`; `collecting_ms` of it was
 the garbage collector's, and `held_by` the longest call), the longest one by the clock (`wall_ms`),
@@ -17,6 +20,7 @@ import argparse
 import asyncio
 import json
 import os
+import secrets
 import signal
 import subprocess
 import sys
@@ -32,6 +36,7 @@ from attrs import evolve, frozen
 from meshswarm.agent.runtimes.process.runtime import kill_all
 from meshswarm.client import Client
 from meshswarm.ids import ServiceId
+from meshswarm.model.node import NodeRole
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
@@ -42,6 +47,7 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import Command, PutService, RemoveService, ScaleService
+from meshswarm.store.member_commands import PutJoinToken
 from meshswarm.store.view import View
 from tools.bench.lab import Lab, emit, say
 from tools.bench.scale import Watcher, crowd, managers, spec, watching
@@ -55,6 +61,9 @@ HOST_SIZES = (500, 2_000)
 
 LOOK_S = 0.2
 """Between two looks at all tasks."""
+
+AFTERMATH_S = 1.0
+"""Turns within this time after a step count too, since other managers may lag."""
 
 NO_TURN = {"ms": 0.0, "wall_ms": 0.0, "collecting_ms": 0.0, "what": ""}
 
@@ -136,6 +145,7 @@ class Bench:
         at, began = time.monotonic(), time.perf_counter()
         await self._client.propose(step.command)
         elapsed_s = await self._watcher.seen(step.is_done, LOOK_S) - began
+        await asyncio.sleep(AFTERMATH_S)
         turns = long_turns(self._lab, at)
         longest = max(turns, key=itemgetter("ms"), default=NO_TURN)
         emit(
@@ -160,6 +170,8 @@ class Bench:
     async def _elections(self) -> int:
         answers = await self._client.statuses()
         found = [answer.status.term for answer in answers if answer.status is not None]
+        if len(found) < len(answers):
+            raise RuntimeError(f"only {len(found)} of {len(answers)} managers answer")
         return max(found)
 
 
@@ -191,6 +203,13 @@ def is_empty(view: View) -> bool:
     return not view.tasks
 
 
+def other_act() -> Step:
+    """Return a step that concerns no task."""
+    name = secrets.token_hex(6)
+    command = PutJoinToken(token_id=name, role=NodeRole.WORKER, digest=secrets.token_bytes(32))
+    return Step("other_act", command, 1, lambda _: True)
+
+
 async def measure(bench: Bench, kind: str, size: int, where: Constraint) -> None:
     """All steps with a service of that many tasks, on the nodes that `where` names."""
     is_placed, more = where is not NOWHERE, size + size // 10
@@ -201,11 +220,13 @@ async def measure(bench: Bench, kind: str, size: int, where: Constraint) -> None
     scaled = partial(there, number=more, revision=1)
     command = ScaleService(service_id=bench.service_id(), replicas=more)
     await bench.take(kind, size, Step("scale", command, size // 10, scaled))
+    await bench.take(kind, size, other_act())
     updated = partial(there, number=more, revision=2)
     command = PutService(spec=wanted(more, where, "sleep", "7000"))
     await bench.take(kind, size, Step("update", command, more, updated))
     command = RemoveService(service_id=bench.service_id())
     await bench.take(kind, size, Step("remove", command, more, is_empty))
+    await bench.take(kind, size, other_act())
     if is_placed:
         brief = wanted(size, where, "true")
         once = evolve(brief.task, restart=RestartPolicy(condition=RestartCondition.NONE))
