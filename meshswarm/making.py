@@ -14,6 +14,12 @@ import attrs
 T = TypeVar("T")
 
 
+class WeaklyReferable:
+    """A base class that allows weak references to the values that `maker` makes."""
+
+    __slots__ = ("__weakref__",)
+
+
 def maker(cls: type[T]) -> Callable[..., T]:
     """Return a function that makes a `cls` from the values of all its attributes, by position.
 
@@ -24,7 +30,7 @@ def maker(cls: type[T]) -> Callable[..., T]:
     fields = attrs.fields(cls)  # type: ignore[arg-type]  # it refuses other classes itself
     assert not any(one.converter or one.validator for one in fields), f"{cls} checks its values"
     names = [one.name for one in fields]
-    twin = type(f"Fresh{cls.__name__}", (), {"__slots__": tuple(names)})
+    twin = type(f"Fresh{cls.__name__}", cls.__bases__, {"__slots__": tuple(names)})
     lines = [
         f"def make({', '.join(names)}):",
         "    value = twin()",

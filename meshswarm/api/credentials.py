@@ -99,9 +99,9 @@ class Credentials:
         with self._backend.feed.watching(frozenset({Table.MEMBERS})) as watch:
             while True:
                 await watch.wait()
-                view, _ = watch.take()
+                members = watch.take()[0].members
                 for caller in list(self._callers):
-                    member = view.members.get(caller.id)
+                    member = members.get(caller.id)
                     if member is None or member.is_removed or member.access != caller.access:
                         self._callers.discard(caller)
                         self._backend.forget(caller)

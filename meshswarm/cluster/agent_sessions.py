@@ -264,8 +264,7 @@ class AgentSessions:
         """Yield all assignments of the node, then their changes, each as an encoded
         `AssignmentChange`."""
         told = Told(node_id)
-        view, _ = watch.take()
-        yield await self._encoded(told.all_in_parts(view))
+        yield await self._encoded(told.all_in_parts(watch.take()[0]))
         while True:
             await watch.wait()
             if node_id not in self._driver.hub.view.nodes:

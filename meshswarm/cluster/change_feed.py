@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from operator import itemgetter
 
+from meshswarm.cluster.old_views import OldViews
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.loop_turns import Turns
 from meshswarm.store.view import Key, Table, View
@@ -23,11 +24,11 @@ everything."""
 
 
 class Watch:
-    """One watcher of the state."""
+    """One watcher of the state. It holds no view: an old one would keep all its rows in memory."""
 
-    def __init__(self, view: View, tables: frozenset[Table] = ALL) -> None:
+    def __init__(self, feed: "ChangeFeed", tables: frozenset[Table] = ALL) -> None:
         self.tables = tables
-        self._view = view
+        self._feed = feed
         self._keys: set[Key] | None = None
         self._woken = asyncio.Event()
         self._woken.set()
@@ -47,11 +48,10 @@ class Watch:
         self._woken.clear()
         keys = None if self._keys is None else frozenset(self._keys)
         self._keys = set()
-        return self._view, keys
+        return self._feed.view, keys
 
-    def tell(self, view: View, changed: frozenset[Key] | None) -> None:
-        """Note a newer view and its changed keys. None means that any row may have changed."""
-        self._view = view
+    def tell(self, changed: frozenset[Key] | None) -> None:
+        """Note the changed keys of a newer view. None means that any row may have changed."""
         if changed is None or self._keys is None:
             self._keys = None
         else:
@@ -59,10 +59,6 @@ class Watch:
             if len(self._keys) > MAX_KEYS:
                 self._keys = None
         self._woken.set()
-
-    def note(self, view: View) -> None:
-        """Note a newer view without changes in the watched tables."""
-        self._view = view
 
     def wake(self) -> None:
         """Wake the watcher for a reason outside the feed."""
@@ -76,13 +72,14 @@ class ChangeFeed:
         self.view = view
         self.turns = Turns()
         """Schedules the watchers' work."""
+        self.old_views = OldViews()
         self._watches: dict[Watch, None] = {}
         self._by_node: dict[NodeId, dict[Watch, None]] = {}
 
     @contextmanager
     def watching(self, tables: frozenset[Table] = ALL) -> Iterator[Watch]:
         """Watch these tables while the block runs."""
-        watch = Watch(self.view, tables)
+        watch = Watch(self, tables)
         self._watches[watch] = None
         try:
             yield watch
@@ -92,7 +89,7 @@ class ChangeFeed:
     @contextmanager
     def watching_node(self, node_id: NodeId) -> Iterator[Watch]:
         """Watch the tasks of this node, including former ones, while the block runs."""
-        watch = Watch(self.view)
+        watch = Watch(self)
         self._by_node.setdefault(node_id, {})[watch] = None
         try:
             yield watch
@@ -111,18 +108,17 @@ class ChangeFeed:
     def publish(self, view: View, changed: frozenset[Key] | None) -> None:
         """Make `view` the newest one, and wake the watchers of changed tables."""
         before, self.view = self.view, view
+        self.old_views.note(before, len(before.tasks) if changed is None else len(changed))
         if changed is not None and not changed:
             return
         tables = ALL if changed is None else frozenset(map(itemgetter(0), changed))
         for watch in self._watches:
-            if watch.tables.isdisjoint(tables):
-                watch.note(view)
-            else:
-                watch.tell(view, changed)
+            if not watch.tables.isdisjoint(tables):
+                watch.tell(changed)
         if changed is None:
             for watches in self._by_node.values():
                 for watch in watches:
-                    watch.tell(view, None)
+                    watch.tell(None)
         elif self._by_node and Table.TASKS in tables:
             self._tell_nodes(before, changed)
 
@@ -141,4 +137,4 @@ class ChangeFeed:
                 keys.setdefault(task.node_id, []).append(key)
         for node_id, some in sorted(keys.items()):  # in the same order in each simulated run
             for watch in self._by_node[node_id]:
-                watch.tell(self.view, frozenset(some))
+                watch.tell(frozenset(some))

@@ -104,6 +104,7 @@ class ControlLoop:
             log.info("the control loop starts")
             with self._driver.hub.watching(DECISIVE) as watch:
                 await self._reign(watch)
+            self._kept = Kept()  # it would keep old tasks in memory
             log.info("the control loop stops")
 
     async def _reign(self, watch: Watch) -> None:

@@ -63,14 +63,13 @@ class Divergence:
         while True:
             await self._due.wait()
             self._due.clear()
-            # The next view can be due before the thread starts, so it gets a deque of its own.
-            views, self._views = self._views, deque(maxlen=1)
             try:
-                self._tell(await asyncio.to_thread(_use_up, views))
+                self._tell(await asyncio.to_thread(state_fingerprint, self._views.pop()))
             except Exception:  # the manager works without this comparison
                 log.exception("cannot compare the state with that of the other managers")
 
     def _note_due(self, view: View) -> None:
+        self._driver.hub.old_views.note(view)  # the feed may skip this view for a newer one
         self._views.append(view)
         self._due.set()
 
@@ -128,21 +127,6 @@ class Divergence:
             log.error(
                 "cannot write the note that keeps this manager from starting again: %s", error
             )
-
-
-def _use_up(views: deque[View]) -> Fingerprint:
-    """Return the fingerprint of the view in `views`, and free the view.
-
-    Tasks that were removed in the meantime may exist only in this view. Freeing 50,000 of them in
-    one step would stop all threads for 0.1 s, so they are freed one by one.
-    """
-    view = views.pop()
-    fingerprint = state_fingerprint(view)
-    tasks = list(view.tasks.values())
-    del view
-    while tasks:
-        tasks.pop()
-    return fingerprint
 
 
 _KINDS = {kind.value: kind for kind in Kind}

@@ -259,14 +259,17 @@ class ManagerNode:
         """Let only the present members connect, and connect to new managers."""
         with self.driver.hub.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
             while True:
-                view, _ = watch.take()
-                left_s = self._joining.admit(view)
-                conf = self.driver.core.status().conf
-                if self._membership.follow(view.members, conf, _position(view)):
-                    self._connect_members()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(BEHIND_S if self._membership.is_behind else left_s):
+                    async with asyncio.timeout(self._admit_members(watch.take()[0])):
                         await watch.wait()
+
+    def _admit_members(self, view: View) -> float | None:
+        """Follow the members of this view. Returns the longest time until the next look."""
+        left_s = self._joining.admit(view)
+        conf = self.driver.core.status().conf
+        if self._membership.follow(view.members, conf, _position(view)):
+            self._connect_members()
+        return BEHIND_S if self._membership.is_behind else left_s
 
     def learn_managers(self, managers: Iterable[Peer], as_of: tuple[int, int] = (0, 0)) -> None:
         """Connect to managers that another one has named, unless the state here is newer."""
@@ -318,6 +321,7 @@ class ManagerNode:
         try:
             async with asyncio.TaskGroup() as parts:
                 parts.create_task(self.driver.run(), name="raft")
+                parts.create_task(self.driver.hub.old_views.run(), name="old views")
                 ready = asyncio.to_thread(codec.make_ready, Delta, Assignment)
                 parts.create_task(ready, name="codec")
                 parts.create_task(self._seek_leader(), name="first election")

@@ -5,7 +5,8 @@ that need an agent through `relay`.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from contextlib import aclosing
 
 from meshswarm import codec
 from meshswarm.answers import FileRow
@@ -244,8 +245,7 @@ class RpcHandlers:
         with self._driver.hub.watching(FILE_TABLES) as watch:
             while True:
                 await watch.wait()
-                view, _ = watch.take()
-                rows = listing(view, kind)
+                rows = listing(watch.take()[0], kind)
                 if rows != told:
                     told = rows
                     yield Chunk(None, (codec.encode(rows),))
@@ -258,21 +258,28 @@ class RpcHandlers:
         with self._driver.hub.watching(tables) as watch:
             while True:
                 await watch.wait()
-                view, keys = watch.take()
-                if keys is None:
-                    async for part in self._copied(view, tables):
-                        yield Chunk(["copy", False], (part,))
-                    yield Chunk(["copy", True])
-                    continue
-                last: list[Key] = []
-                for share in shares_of(view, keys, tables, DELTA_ROWS):
-                    if share and last:
-                        yield _delta(view, last, tables, is_whole=False)
-                    last = share or last
-                    await self._turns.next()
-                if last:
-                    yield _delta(view, last, tables, is_whole=True)
-                    await asyncio.sleep(GATHER_S)
+                async with aclosing(self._pieces(*watch.take(), tables)) as pieces:
+                    async for piece in pieces:
+                        yield piece
+
+    async def _pieces(
+        self, view: View, keys: frozenset[Key] | None, tables: frozenset[Table]
+    ) -> AsyncGenerator[Chunk]:
+        """Yield the pieces that bring a watcher's copy up to this view."""
+        if keys is None:
+            async for part in self._copied(view, tables):
+                yield Chunk(["copy", False], (part,))
+            yield Chunk(["copy", True])
+            return
+        last: list[Key] = []
+        for share in shares_of(view, keys, tables, DELTA_ROWS):
+            if share and last:
+                yield _delta(view, last, tables, is_whole=False)
+            last = share or last
+            await self._turns.next()
+        if last:
+            yield _delta(view, last, tables, is_whole=True)
+            await asyncio.sleep(GATHER_S)
 
     async def _copied(self, view: View, tables: frozenset[Table]) -> AsyncIterator[bytes]:
         """Yield a copy of the tables, a few milliseconds of work in each turn of the event loop.

@@ -124,12 +124,6 @@ class Snapshots:
             size += len(part)
             yield part
         self._state_bytes = size
-        # Tasks that were removed meanwhile exist only in this view. Freeing them in one step would
-        # stop all threads.
-        tasks = list(view.tasks.values())
-        del view
-        while tasks:
-            tasks.pop()
 
     # --- sending --------------------------------------------------------------------------------
 

@@ -35,11 +35,10 @@ class TransferReminders:
         with self._driver.hub.watching(frozenset({Table.VOLUME_TRANSFERS})) as watch:
             while True:
                 watch.take()
-                view = self._driver.hub.view
-                rows = unfinished(view)
+                rows = unfinished(self._driver.hub.view)
                 async with asyncio.TaskGroup() as group:
                     for row in rows if self._driver.core.leads else ():
-                        if row.worker is not None and not is_lost(view, row.worker):
+                        if row.worker and not is_lost(self._driver.hub.view, row.worker):
                             group.create_task(self._remind(row.worker, row), name="reminder")
                 with suppress(TimeoutError):
                     async with asyncio.timeout(REPEAT_S if rows else None):

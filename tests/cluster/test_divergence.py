@@ -14,6 +14,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.divergence import Divergence
 from meshswarm.cluster.divergence_note import read_note
 from meshswarm.cluster.journal.check import inspect
@@ -251,6 +252,7 @@ async def test_where_only_two_differ_nobody_stops_and_both_say_so(
 async def test_the_view_of_a_fingerprint_is_not_kept(tmp_path: Path) -> None:
     driver, endpoint = Mock(), Mock()
     driver.core.status.return_value.conf.voters = {A, B}
+    driver.hub = ChangeFeed(View())
     view = commit(View(), PutService(spec=service_spec("web", replicas=3)), at_ms=1).view
     references = sys.getrefcount(view)
     divergence = Divergence(driver, endpoint, lambda: [Mock(id=B)], tmp_path)
@@ -258,7 +260,7 @@ async def test_the_view_of_a_fingerprint_is_not_kept(tmp_path: Path) -> None:
         running = parts.create_task(divergence.run(), name="divergence")
         driver.state_hash.due(view)
         await until(lambda: endpoint.link.called)
-        assert references == sys.getrefcount(view), "its tasks are freed at another time"
+        assert references == sys.getrefcount(view)
         running.cancel()
 
 

@@ -1,4 +1,4 @@
-"""The state of a snapshot is freed by the thread that writes it, not by the event loop."""
+"""A snapshot holds its view only while it is written."""
 
 import sys
 from unittest.mock import Mock

@@ -19,7 +19,7 @@ from meshswarm.api.docker.tasks import named_task
 from meshswarm.api.exchange import Unclassified, backend_of
 from meshswarm.errors import Invalid, MeshswarmError, NotFound
 from meshswarm.ids import TaskId
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.reports.tasks import may_have_written
@@ -119,11 +119,11 @@ class _Logs(StreamingResponse):
             await self._tell(task, f"{MAX_FOLLOWED} tasks are followed, the limit")
             return
         await permits.acquire()
-        reader = readers.create_task(self._read(view, task, follows), name=f"logs of {task.id}")
+        node = view.nodes.get(task.node_id) if task.node_id else None
+        reader = readers.create_task(self._read(node, task, follows), name=f"logs of {task.id}")
         reader.add_done_callback(lambda _: permits.release())
 
-    async def _read(self, view: View, task: Task, follows: bool) -> None:
-        node = view.nodes.get(task.node_id) if task.node_id else None
+    async def _read(self, node: Node | None, task: Task, follows: bool) -> None:
         lines = self._client.task_logs(
             task.id, follow=follows, tail=self._tail, since_ms=self._since_ms
         )

@@ -93,8 +93,10 @@ class Notifier:
                     if name not in busy and self._due(view, name) is not None:
                         busy[name] = parts.create_task(self._deliver(name), name="alert delivery")
                 tests = (one.test_id != one.tested_id for one in view.alert_receivers.values())
+                pause_s = DUE_S if any(tests) or view.notifications else None
+                del view  # it would keep old tasks in memory
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(DUE_S if view.notifications or any(tests) else None):
+                    async with asyncio.timeout(pause_s):
                         await watch.wait()
 
     def _due(self, view: View, name: str) -> str | None:

@@ -66,13 +66,13 @@ class PoolKeeper:
         with self._driver.hub.watching(frozenset({Table.NODE_POOLS})) as watch:
             async with asyncio.TaskGroup() as calls:
                 while True:
-                    view, _ = watch.take()
-                    names = sorted(view.node_pools) if self._driver.core.leads else []
+                    pools = watch.take()[0].node_pools
+                    names = sorted(pools) if self._driver.core.leads else []
                     self._give_up(set(self._work).difference(names))
                     self._deciding_s = 0.0
                     for name in names:
                         await self._look(name, calls)
-                    if view.node_pools:
+                    if pools:
                         await asyncio.sleep(max(LOOK_S, REST_FACTOR * self._deciding_s))
                     else:
                         await watch.wait()
