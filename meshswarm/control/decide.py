@@ -73,6 +73,7 @@ def decide(
     """
     if kept is not None:
         kept.resting.note_changes(view, dirty)
+        kept.loads.note_changes(view, dirty)
     whatif = PassState(view, now_ms, kept=kept, most=most)
     decision = _decided(whatif, dirty, liveness, policy)
     stranded: set[TaskId] = set()

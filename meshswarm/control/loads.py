@@ -1,11 +1,11 @@
 """Count the resources that tasks take on each node, and cache the result from pass to pass.
 
-A node's load depends only on its tasks' rows. Checking that the rows are unchanged costs a fraction
-of counting them again.
+A node's load depends only on its tasks' rows. So only changed rows are counted again, and the cost
+of a pass does not grow with the number of tasks on a node.
 """
 
 from collections import Counter
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable
 from typing import TypeVar
 
 from attrs import evolve, frozen
@@ -16,7 +16,7 @@ from meshswarm.model.network import Port, Protocol
 from meshswarm.model.resources import DeviceGrant
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
-from meshswarm.store.view import View
+from meshswarm.store.view import Key, Table, View
 
 ASSUMED_NANO_CPUS = 100_000_000
 ASSUMED_MEMORY_BYTES = 128 << 20
@@ -191,52 +191,77 @@ def shunned_by(spec: TaskSpec) -> frozenset[str]:
 
 
 class Loads:
-    """A cache of the nodes' loads, each with the rows from which it was counted."""
+    """A cache of the nodes' loads in one view. It follows later views by their changed rows."""
 
     def __init__(self) -> None:
-        self._counted: dict[NodeId, tuple[Sequence[Task], Load]] = {}
+        self._tasks: Map[TaskId, Task] = Map()
+        """The tasks from which the loads were counted."""
+        self._loads: dict[NodeId, Load] = {}
+
+    def note_changes(self, view: View, changed: frozenset[Key] | None) -> None:
+        """Note that a newer view has replaced the last one, and which rows may differ (None:
+        all)."""
+        before, self._tasks = self._tasks, view.tasks
+        if changed is None or not self._loads:
+            self._loads.clear()
+            return
+        for node_id, task_ids in by_node(before, view, changed).items():
+            known = self._loads.pop(node_id, None)
+            if known is not None and (load := followed(known, before, view, task_ids)) is not None:
+                self._loads[node_id] = load
 
     def of(self, view: View, node_id: NodeId) -> Load:
-        """Return the node's load."""
-        rows = list(map(view.tasks.__getitem__, view.tasks_by_node.get(node_id, ())))
-        known = self._counted.get(node_id)
-        if known is not None and known[0] == rows:
-            return known[1]
-        load = None if known is None else _followed(view, *known, rows)
-        if load is None:
-            load = _counted(view, rows)
-        self._counted[node_id] = (rows, load)
-        return load
+        """Return the node's load. A view that was not noted empties the cache."""
+        if view.tasks is not self._tasks:
+            self.note_changes(view, None)
+        if node_id not in self._loads:
+            self._loads[node_id] = load_of(view, node_id)
+        return self._loads[node_id]
 
 
-def _followed(view: View, before: Sequence[Task], load: Load, rows: Sequence[Task]) -> Load | None:
-    """Return the load of `rows`, derived from the `load` of the rows `before`; None if that fails.
+def by_node(
+    before: Map[TaskId, Task], view: View, changed: Iterable[Key]
+) -> dict[NodeId, set[TaskId]]:
+    """Return the changed tasks by their nodes. `before` has the tasks before the change."""
+    found: dict[NodeId, set[TaskId]] = {}
+    for table, name in changed:
+        if table is Table.TASKS:
+            task = view.tasks.get(TaskId(name)) or before.get(TaskId(name))
+            if task is not None and task.node_id is not None:
+                found.setdefault(task.node_id, set()).add(task.id)
+    return found
 
-    Only tasks that came, went or changed their weight are counted.
+
+def followed(
+    load: Load, before: Map[TaskId, Task], view: View, task_ids: Iterable[TaskId]
+) -> Load | None:
+    """Return a node's load in the view, or None if all its tasks must be counted again.
+
+    `load` is its load with the tasks `before`. Only those in `task_ids` have changed since.
     """
-    known = {task.id: task for task in before}
     gone: list[Task] = []
     new: list[Task] = []
-    for task in rows:
-        old = known.pop(task.id, None)
-        if old is None:
-            new.append(task)
-        elif old is not task and _weight(old) != _weight(task):
-            gone.append(old)
-            new.append(task)
-    gone += known.values()
+    for task_id in sorted(task_ids):
+        old, task = _if_counted(before.get(task_id)), _if_counted(view.tasks.get(task_id))
+        if old is None or task is None or _weight(old) != _weight(task):
+            gone += [] if old is None else [old]
+            new += [] if task is None else [task]
     if any(task.revision not in view.revisions.get(task.service_id, ()) for task in gone):
         return None  # nobody knows any more what these tasks took
     rest = load.minus(_counted(view, gone)) if gone else load
-    return None if rest is None else rest.and_of(_counted(view, new))
+    return rest.and_of(_counted(view, new)) if rest is not None and new else rest
 
 
-def _weight(task: Task) -> tuple[bool, bool]:
-    """Return the two facts in a placed task's row that can change its node's load.
+def _if_counted(task: Task | None) -> Task | None:
+    """Return the task if it adds to the load of a node."""
+    if task is None or task.node_id is None or task.status.state >= TaskState.COMPLETE:
+        return None
+    return task
 
-    They are whether the task has ended, and whether it is to stop.
-    """
-    return (task.status.state >= TaskState.COMPLETE, task.desired > DesiredState.RUNNING)
+
+def _weight(task: Task) -> tuple[int, bool]:
+    """Return the facts in a counted task's row that can change its node's load."""
+    return (task.revision, task.desired > DesiredState.RUNNING)
 
 
 def part_of(view: View, node_id: NodeId, task_ids: Collection[TaskId]) -> Load:

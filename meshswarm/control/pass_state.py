@@ -7,7 +7,7 @@ from immutables import Map
 
 from meshswarm.control.filters import BY_RUNTIME, first_refusal
 from meshswarm.control.idle_slots import GONE, ServiceSlots, drained_nodes
-from meshswarm.control.loads import Load, Loads, More, load_of, more_of, part_of
+from meshswarm.control.loads import Load, More, by_node, followed, load_of, more_of, part_of
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.volume_users import VolumeUsers
 from meshswarm.errors import MeshswarmError
@@ -85,6 +85,10 @@ class PassState:
         self._drained: frozenset[NodeId] = frozenset()
         self.loads: dict[NodeId, Load] = {}
         """Loads of nodes that were computed already; `load_of` computes the others."""
+        self._changed_on: dict[NodeId, set[TaskId]] = {}
+        """The tasks that this pass has written, by node."""
+        self._sorted_in = 0
+        """How many of the written rows `_changed_on` covers."""
         self._ready_in: Map[NodeId, Node] | None = None
         self._ready: dict[RuntimeKind, list[Node]] = {}
         self._held: dict[NodeId, dict[TaskId, More]] = {}
@@ -234,15 +238,26 @@ class PassState:
         """Return the node's load, including the resources that are kept free for waiting tasks."""
         load = self.loads.get(node_id)
         if load is None:
-            # The next pass cannot use a load that was counted from this pass's own rows.
-            is_new = self.view.tasks_by_node.get(node_id) is not self.before.tasks_by_node.get(
-                node_id
-            )
-            load = (Loads() if is_new else self._kept.loads).of(self.view, node_id)
+            load = self._load_of_tasks(node_id)
             for more in self.held_on(node_id):
                 load = load.plus(more)
             self.loads[node_id] = load
         return load
+
+    def _load_of_tasks(self, node_id: NodeId) -> Load:
+        """Return the load of the node's tasks: as it was before the pass, with this pass's changes.
+
+        The cache never gets these changes, since they may not be committed.
+        """
+        before, touched = self.before.tasks, self._transaction.touched
+        for one, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
+            self._changed_on.setdefault(one, set()).update(task_ids)
+        self._sorted_in = len(touched)
+        load = self._kept.loads.of(self.before, node_id)
+        if node_id not in self._changed_on:
+            return load
+        now = followed(load, before, self.view, self._changed_on[node_id])
+        return load_of(self.view, node_id) if now is None else now
 
     def load_without(self, node_id: NodeId, task_ids: Collection[TaskId]) -> Load:
         """Return the node's load except for these tasks."""

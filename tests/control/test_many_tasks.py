@@ -133,3 +133,14 @@ def test_twice_as_many_tasks_cost_twice_as_much(
         command = step(large)
         efforts.append(effort_of(partial(large.settle, command)))
     assert efforts[1] <= 2.3 * efforts[0], efforts
+
+
+def test_one_more_task_costs_the_same_however_many_the_nodes_have():
+    efforts = []
+    for replicas in (FEW, 5 * FEW):
+        large = Large(replicas, is_placed=True)
+        large.settle(_created(large))
+        scale = partial(ScaleService, service_id=large.view.service_named("web").id)
+        large.settle(scale(replicas=replicas + 1))
+        efforts.append(effort_of(partial(large.settle, scale(replicas=replicas + 2))))
+    assert efforts[1] <= 1.1 * efforts[0], efforts

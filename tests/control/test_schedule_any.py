@@ -22,7 +22,7 @@ from meshswarm.model.service import Comparison, Constraint, Service
 from meshswarm.model.task import TaskState
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import AssignTask, Batch
-from meshswarm.store.view import View, build_view
+from meshswarm.store.view import Table, View, build_view
 from tests.support.builders import NOW_MS, node, service, task, unplaced_tasks, view
 
 NAMES = ("a", "b", "c")
@@ -175,6 +175,7 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
         bound = [one for one in whatif.view.tasks.values() if one.node_id is not None]
         moved = [evolve(t, status=evolve(t.status, state=state)) for t in bound[::2]]
         rows = {one.id: one for one in (*whatif.view.tasks.values(), *moved)}
+        changed = whatif.changed | {(Table.TASKS, one.id) for one in moved}
         now = build_view(
             evolve(View(), index=now.index, term=now.term, clock_ms=now.clock_ms),
             nodes=now.nodes.values(),
@@ -182,6 +183,7 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
             revisions=(row for numbered in now.revisions.values() for row in numbered.values()),
             tasks=rows.values(),
         )
+        kept.loads.note_changes(now, changed)
         for node_id in now.nodes:
             assert in_order(kept.loads.of(now, node_id)) == in_order(load_of(now, node_id))
 

@@ -170,17 +170,19 @@ def changing_ms() -> tuple[list[float], list[float]]:
     found: list[tuple[float, float]] = []
     kept = Kept()
     decide(view, None, heard(view), LivenessPolicy(), NOW_MS, kept)
+    changed: frozenset[Key] = frozenset()
     for number in range(CHANGES):
         service_id = ServiceId(f"s{number:03}")
         scale = ScaleService(service_id=service_id, replicas=31)
         view = apply_command(evolve(view, index=Index(view.index + 1)), scale).view
-        dirty = frozenset({(Table.SERVICES, str(service_id))})
+        dirty = changed | {(Table.SERVICES, str(service_id))}
         watch = Stopwatch()
         decision = decide(view, dirty, heard(view), LivenessPolicy(), NOW_MS, kept)
         elapsed_s, cpu_s = watch.read()
         found.append((1_000 * elapsed_s, 1_000 * cpu_s))
         assert len(decision.commands) == 1, f"{len(decision.commands)} commands for one replica"
-        view = apply_command(view, Batch(commands=decision.commands)).view
+        applied = apply_command(view, Batch(commands=decision.commands))
+        view, changed = applied.view, applied.changed
     return [wall_ms for wall_ms, _ in found], [cpu_ms for _, cpu_ms in found]
 
 
