@@ -21,6 +21,8 @@ returns one step. The caller carries it out, notes the result with `after`, and 
 Times are milliseconds of the agent's wall clock.
 """
 
+from collections.abc import Iterable
+
 from attrs import evolve
 
 from meshswarm.agent import start_steps, statuses
@@ -71,16 +73,23 @@ def told(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId
 
     If the change is a full set, tasks that it lacks no longer belong to this node.
     """
-    after = dict(records)
-    gone = records.keys() - {a.task.id for a in change.upserts} if change.full else change.removed
+    return {**records, **changed_by(records, change, now_ms)}
+
+
+def changed_by(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId, TaskRecord]:
+    """Return only those records of `told` that the change concerns."""
+    after: dict[TaskId, TaskRecord] = {}
+    gone: Iterable[TaskId] = change.removed
+    if change.full:
+        gone = sorted(records.keys() - {a.task.id for a in change.upserts})
     for task_id in gone:
-        if task_id in after:
-            after[task_id] = evolve(after[task_id], assignment=None, confirmed=True)
+        if task_id in records:
+            after[task_id] = evolve(records[task_id], assignment=None, confirmed=True)
     for assignment in change.upserts:
         task = assignment.task
-        record = after.get(
-            task.id, TaskRecord(task_id=task.id, told_at_ms=now_ms, status=task.status)
-        )
+        record = records.get(task.id)
+        if record is None:
+            record = TaskRecord(task_id=task.id, told_at_ms=now_ms, status=task.status)
         # After a restart this time comes from a file, and the clock may have been ahead then.
         told_at_ms = min(record.told_at_ms, now_ms)
         ahead = task.status if task.status.state > record.status.state else record.status

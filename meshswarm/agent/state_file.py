@@ -39,6 +39,7 @@ class _Encoded:
     assignment_bytes: bytes
     status: TaskStatus
     status_bytes: bytes
+    """The task's id, then its status."""
 
 
 class MemoryFile:
@@ -89,25 +90,30 @@ class MemoryFile:
         """Return the file's data, a `Memory`. Only what changed since the last call is encoded
         again."""
         kept: dict[TaskId, _Encoded] = {}
-        for task_id, record in sorted(records.items()):
-            if record.assignment is None:
-                continue
-            known = self._encoded.get(task_id)
-            if known is None or known.assignment is not record.assignment:
-                assignment = codec.encode(record.assignment)
-            else:
-                assignment = known.assignment_bytes
-            if known is None or known.status is not record.status:
-                status = codec.encode(record.status)
-            else:
-                status = known.status_bytes
-            kept[task_id] = _Encoded(record.assignment, assignment, record.status, status)
+        for task_id in sorted(records):
+            record = records[task_id]
+            if record.assignment is not None:
+                known = self._encoded.get(task_id)
+                kept[task_id] = _encoded(task_id, record.assignment, record.status, known)
         self._encoded = kept
         head = {"node_id": self._node_id, "cluster_id": self._cluster_id}
         parts = [codec.dumps(part) for pair in head.items() for part in pair]
         parts += [codec.dumps("assignments"), codec.array_head(len(kept))]
         parts += [one.assignment_bytes for one in kept.values()]
         parts += [codec.dumps("statuses"), codec.map_head(len(kept))]
-        for task_id, one in kept.items():
-            parts += [codec.dumps(task_id), one.status_bytes]
+        parts += [one.status_bytes for one in kept.values()]
         return b"".join([codec.map_head(4), *parts])
+
+
+def _encoded(
+    task_id: TaskId, assignment: Assignment, status: TaskStatus, known: _Encoded | None
+) -> _Encoded:
+    """Encode a record. An assignment that has not changed since `known` is not encoded again."""
+    if known is None or known.assignment is not assignment:
+        assignment_bytes = codec.encode(assignment)
+    elif known.status is status:
+        return known
+    else:
+        assignment_bytes = known.assignment_bytes
+    status_bytes = codec.dumps(task_id) + codec.encode(status)
+    return _Encoded(assignment, assignment_bytes, status, status_bytes)

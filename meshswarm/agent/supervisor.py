@@ -204,11 +204,10 @@ class Supervisor:
             await self._news.wait()
 
     def _take(self, change: AssignmentChange) -> None:
-        for task_id, record in plan.told(self._records, change, self._now_ms()).items():
-            if record is not self._records.get(task_id):
-                with self._contained(task_id):
-                    self._put(self._seen(record))
-                    self._attend(task_id)
+        for task_id, record in plan.changed_by(self._records, change, self._now_ms()).items():
+            with self._contained(task_id):
+                self._put(self._seen(record))
+                self._attend(task_id)
         for assignment in change.upserts:
             record = self._records[assignment.task.id]
             if record.status != assignment.task.status:

@@ -38,6 +38,12 @@ def test_the_parts_of_a_change_come_to_the_same_as_the_whole() -> None:
         assert plan.told(before, change, 1_000) == taken(change, dict(before))
 
 
+def test_a_part_yields_only_the_records_that_it_concerns():
+    before = plan.told({}, full(*MANY), 500)
+    change = evolve(upsert(MANY[3]), removed=(MANY[7].task.id, TaskId("unknown")))
+    assert {MANY[3].task.id, MANY[7].task.id} == plan.changed_by(before, change, 1_000).keys()
+
+
 def test_a_new_task_comes_after_what_became_of_its_predecessor() -> None:
     old = assignment("old", desired=DesiredState.SHUTDOWN)
     new = assignment("new", fencing=2)
