@@ -199,10 +199,12 @@ class Client(ManagerCalls):
         """
         while True:
             try:
-                body = self._tables.asked(tables)
-                return decode_view(
-                    whole_of(await self.call(Lane.DATA, "read", body, repeatable=True))
-                )
+                body = {**self._tables.asked(tables), "can_stream": True}
+                reply = await self.call(Lane.DATA, "read", body, repeatable=True)
+                if reply.body != {"stream": True}:
+                    return decode_view(whole_of(reply))
+                async with aclosing(self.watch(*tables)) as views:
+                    return await anext(views)
             except Invalid as error:
                 self._tables.forgo_new(error)
 

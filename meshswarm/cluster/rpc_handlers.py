@@ -36,7 +36,7 @@ from meshswarm.store.node_commands import AnnounceRestart, RecordNodeEvent
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
-from meshswarm.store.view_encoding import framed, view_slices
+from meshswarm.store.view_encoding import framed, view_steps
 
 DELTA_ROWS = 500
 """How many rows a watcher gets in one chunk."""
@@ -53,6 +53,10 @@ REPORTS_TOGETHER = 100
 REPORTS_TOGETHER_BYTES = 32 << 10
 """The approximate size of such an entry. Applying it and answering its agents takes one turn of the
 event loop, about 10 ms."""
+
+MAX_READ_TASKS = 10_000
+"""The most tasks in the answer to one call. Encoding many more would take longer than a client
+waits for an answer; a stream may take any time."""
 
 GATHER_S = 0.05
 """The time between two deltas that a watcher gets. Changes in between are sent together."""
@@ -209,8 +213,12 @@ class RpcHandlers:
     # --- views --------------------------------------------------------------------------------
 
     async def _read(self, request: Request) -> Reply:
+        """Return a copy of the tables, or tell a client that can stream a large one to do so."""
         tables = visible(request.peer, _tables(request.body))
         view = await self._proposals.read()
+        can_stream = isinstance(request.body, dict) and request.body.get("can_stream") is True
+        if can_stream and Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
+            return Reply({"stream": True})
         parts = [part async for part in self._copied(view, tables)]
         return Reply(None, in_parts(b"".join(parts)))
 
@@ -286,10 +294,10 @@ class RpcHandlers:
 
         Large tables take seconds, and a leader has other work meanwhile.
         """
-        slices = view_slices(view, tables)
         await self._turns.next()
-        for part in slices:
-            yield framed(part)
+        for part in view_steps(view, tables):
+            if part:
+                yield framed(part)
             await self._turns.next()
 
     async def _tell_applied(self, request: Request) -> Reply:

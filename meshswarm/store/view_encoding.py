@@ -1,7 +1,7 @@
 """Encode views in slices, so that a large view can be written and read a little at a time."""
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import chain, islice
 from typing import Any, get_args
@@ -77,6 +77,14 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
     position of the view and the number of rows. Each other slice has rows of one table, sorted by
     key.
     """
+    return filter(None, view_steps(view, tables))
+
+
+def view_steps(view: View, tables: frozenset[Table] | None = None) -> Iterator[bytes]:
+    """Yield the slices of `view_slices`, and empty bytes after each part of a long sort.
+
+    A caller on the event loop can pause at each of them.
+    """
     forgotten_at = int(view.forgotten_at) if tables is None else 0
     position = [int(view.index), int(view.term), view.clock_ms, forgotten_at]
     kinds = frozenset(_ROWS if tables is None else map(_KINDS.__getitem__, tables))
@@ -89,7 +97,7 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
             continue
         rows: list[bytes] = []
         size = 0
-        for row in _sorted_rows(view, kind):
+        for row in (yield from _sorted_rows(view, kind)):
             rows.append(codec.encode(row))
             size += len(rows[-1])
             if size >= SLICE_BYTES:
@@ -119,7 +127,7 @@ def _config_slices(table: int, configs: Map[str, Config]) -> Iterator[bytes]:
     names: list[str] = []
     rows: list[bytes] = []
     size = 0
-    for number, name in enumerate(_sorted_keys(configs), start=1):
+    for number, name in enumerate((yield from _sorted_keys(configs)), start=1):
         names.append(name)
         rows.append(packed_config(configs[name]))
         size += len(rows[-1])
@@ -162,16 +170,13 @@ def _unpacked_config(name: object, row: object) -> Config:
     )
 
 
-def _sorted_rows(view: View, kind: type[Row]) -> Iterator[Row]:
+def _sorted_rows(view: View, kind: type[Row]) -> Generator[bytes, None, Iterator[Row]]:
+    """Return the rows of a table in the order of their keys, and yield as `_sorted_keys` does."""
     if kind is Revision:
-        for service_id in _sorted_keys(view.revisions):
-            numbered = view.revisions[service_id]
-            for number in sorted(numbered):
-                yield numbered[number]
-        return
+        owners = map(view.revisions.__getitem__, (yield from _sorted_keys(view.revisions)))
+        return (numbered[number] for numbered in owners for number in sorted(numbered))
     table = _maps(view)[kind]
-    for key in _sorted_keys(table):
-        yield table[key]
+    return map(table.__getitem__, (yield from _sorted_keys(table)))
 
 
 def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
@@ -194,11 +199,14 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
     }
 
 
-def _sorted_keys(table: Mapping[Id, Any]) -> Iterator[Id]:
+def _sorted_keys(table: Mapping[Id, Any]) -> Generator[bytes, None, Iterator[Id]]:
+    """Return the keys in order. Yields empty bytes after each `_SORTED_AT_ONCE` keys."""
     keys = iter(table)
     runs: list[list[Id]] = []
     while run := sorted(islice(keys, _SORTED_AT_ONCE)):
         runs.append(run)
+        if len(run) == _SORTED_AT_ONCE:
+            yield b""
     if len(runs) <= _MERGED_AT_ONCE:
         return iter(sorted(chain.from_iterable(runs)))  # fast, because the keys are in sorted runs
     return merge(*runs)

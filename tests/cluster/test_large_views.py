@@ -2,14 +2,19 @@
 
 from pathlib import Path
 
+from attrs import evolve
+
 from meshswarm.client import connected
+from meshswarm.cluster import rpc_handlers
 from meshswarm.mesh import keys
 from meshswarm.mesh.limits import DEFAULT_LIMITS
-from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.store.commands import PutConfig
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.requests import whole_of
+from meshswarm.store import view_encoding
+from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
 from meshswarm.store.view import Table
-from tests.support.managers import managers
+from tests.support.managers import OPS, OPS_PEER, idle_service, managers, until
 
 
 async def test_more_than_one_payload_holds_is_read_and_followed(tmp_path: Path) -> None:
@@ -28,3 +33,19 @@ async def test_more_than_one_payload_holds_is_read_and_followed(tmp_path: Path) 
             views = client.watch(Table.CONFIGS)
             assert read.configs == (await anext(views)).configs
             await views.aclose()
+
+
+async def test_many_tasks_are_streamed_to_clients_that_can_take_a_stream(tmp_path, monkeypatch):
+    monkeypatch.setattr(rpc_handlers, "MAX_READ_TASKS", 5)
+    monkeypatch.setattr(view_encoding, "_SORTED_AT_ONCE", 2)
+    async with managers(tmp_path, 1, clients=(OPS_PEER,)) as cluster:
+        leader = await cluster.leads()
+        hub = leader.seat.driver.hub
+        await leader.propose(PutService(spec=evolve(idle_service("web").spec, replicas=11)))
+        await until(lambda: len(hub.view.tasks) == 11)
+        async with connected(OPS, name="ops", managers=cluster.peers()) as client:
+            assert set((await client.read(Table.TASKS)).tasks) == set(hub.view.tasks)
+            new = await client.call(Lane.DATA, "read", {"tables": ["tasks"], "can_stream": True})
+            assert (new.body, new.payloads) == ({"stream": True}, ())
+            old = await client.call(Lane.DATA, "read", {"tables": ["tasks"]})
+            assert len(view_encoding.decode_view(whole_of(old)).tasks) == 11
