@@ -8,16 +8,21 @@ part of a manager may be that holder, for example a cache or a stream to a slow 
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Iterator, Mapping
 from itertools import islice
+from typing import Any
+
+from immutables import Map
 
 from meshswarm.store.view import View
 
-AT_ONCE = 2_000
-"""How many tasks may be freed in one step. That takes up to 3 ms."""
+AT_ONCE = 1_000
+"""How many tasks are freed in one step, which takes about 3 ms."""
 
-Tables = list[Mapping[str, object]]
-"""Those parts of a view that grow with its tasks. The table of tasks comes first."""
+FEW = 3_000
+"""A view is freed as a whole if no more than this many rows were written after it."""
+
+Tables = list[Map[Any, Any]]
+"""Those parts of a view that grow with its tasks."""
 
 
 class OldViews:
@@ -32,14 +37,14 @@ class OldViews:
 
     def note(self, view: View, written: int = 0) -> None:
         """Note that a newer view has replaced this one, and has written this number of rows."""
-        if self._loop is not None and len(view.tasks) > AT_ONCE:
-            tables = [view.tasks, view.tasks_by_service, view.tasks_by_node, view.unplaced]
+        if self._loop is not None and len(view.tasks) > FEW:
+            tables: Tables = [view.tasks, view.tasks_by_service, view.tasks_by_node, view.unplaced]
             weakref.finalize(view, self._take_over, tables, self._written).atexit = False
         self._written += written
 
     def _take_over(self, tables: Tables, written_before: int) -> None:
         """Keep the tables if many of their rows may be in no newer view. Any thread may call."""
-        if (loop := self._loop) is not None and self._written - written_before > AT_ONCE:
+        if (loop := self._loop) is not None and self._written - written_before > FEW:
             self._dropped.append(tables)
             loop.call_soon_threadsafe(self._has_work.set)
 
@@ -51,24 +56,21 @@ class OldViews:
                 await self._has_work.wait()
                 self._has_work.clear()
                 while self._dropped:
-                    for _ in _free(self._dropped.popleft()):
+                    tables = self._dropped.popleft()
+                    while tables:
+                        _free_some(tables)
                         await asyncio.sleep(0)
         finally:
             self._loop = None
             self._dropped.clear()
 
 
-def _free(tables: Tables) -> Iterator[None]:
-    """Empty the list, and yield after each step. The rows outlive their table, and go in parts."""
-    rows: list[object] = []
-    unread = iter(tables[0].values())
-    while len(rows) < len(tables[0]):
-        rows += islice(unread, AT_ONCE)
-        yield
-    del unread
-    while tables:
-        tables.pop()
-        yield
-    while rows:
-        del rows[-AT_ONCE:]
-        yield
+def _free_some(tables: Tables) -> None:
+    """Delete up to `AT_ONCE` keys of the last table. The sets in an index become tables themselves.
+
+    Dropping a whole table would touch each of its keys in one step, even if others hold them too.
+    """
+    table = tables.pop()
+    rest = table.mutate()
+    values = [rest.pop(key) for key in islice(table, AT_ONCE)]
+    tables += [one for one in (rest.finish(), *values) if isinstance(one, Map) and one]

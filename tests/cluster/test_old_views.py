@@ -25,6 +25,7 @@ class Row:
 @pytest.fixture(autouse=True)
 def small_parts(monkeypatch):
     monkeypatch.setattr(old_views, "AT_ONCE", AT_ONCE)
+    monkeypatch.setattr(old_views, "FEW", AT_ONCE)
 
 
 @asynccontextmanager
