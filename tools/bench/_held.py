@@ -80,7 +80,7 @@ class Watch:
             took_s = time.thread_time() - began
             if took_s > self._longest_s:
                 self._longest_s = took_s
-                self._what = repr(handle) if 1_000 * took_s >= LEAST_MS else ""
+                self._what = _name_of(handle) if 1_000 * took_s >= LEAST_MS else ""
 
         threading.Thread(target=self._look, name="looks at the loop", daemon=True).start()
         gc.callbacks.append(self._note_collection)
@@ -124,6 +124,12 @@ class Watch:
             row["seen"] = dict(Counter(self._seen).most_common(STACKS))
             self._write(row)
         self._seen.clear()
+
+
+def _name_of(handle: Any) -> str:
+    """Return the name of the task that a call continues, or else that of the function."""
+    task = getattr(handle._callback, "__self__", None)
+    return f"the task {task.get_name()}" if isinstance(task, asyncio.Task) else repr(handle)
 
 
 if __name__ == "__main__":

@@ -6,8 +6,9 @@ waiting  no node takes the tasks: create them, scale by a tenth, update all, rem
 placed   agents run them (`_agents`); also a service whose tasks end at once by themselves (finish)
 one_host  the same as plain processes on the leader's own host, 2,000 of them unless told otherwise
 
-Before the update and after the removal, a join token is made (`other_act`). That wakes parts of a
-manager which have slept meanwhile, and may still hold a state with all the old tasks.
+Further steps: all tasks get a revision in one entry, as when their files change in place (reload);
+a client reads all tasks (list); a join token is made (other_act), which wakes parts of a manager
+that have slept since before the update.
 
 Each line has the seconds until all is done, the microseconds for each task, the longest time that a
 turn of any manager's event loop took by the processor's time (`held_ms`; `collecting_ms` of it was
@@ -28,7 +29,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from attrs import evolve, frozen
@@ -36,6 +37,7 @@ from attrs import evolve, frozen
 from meshswarm.agent.runtimes.process.runtime import kill_all
 from meshswarm.client import Client
 from meshswarm.ids import ServiceId
+from meshswarm.model.file import Reload
 from meshswarm.model.node import NodeRole
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
@@ -48,7 +50,7 @@ from meshswarm.model.service import (
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import Command, PutService, RemoveService, ScaleService
 from meshswarm.store.member_commands import PutJoinToken
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 from tools.bench.lab import Lab, emit, say
 from tools.bench.scale import Watcher, crowd, managers, spec, watching
 
@@ -128,7 +130,8 @@ class Step:
     """Something that a user does, and what the tasks are like afterwards."""
 
     name: str
-    command: Command
+    command: Command | None
+    """None lists all tasks, and changes nothing."""
     tasks: int
     is_done: Callable[[View], bool]
 
@@ -143,7 +146,10 @@ class Bench:
         """Take one step, and wait until it is done."""
         elections = await self._elections()
         at, began = time.monotonic(), time.perf_counter()
-        await self._client.propose(step.command)
+        if step.command is None:
+            await self._client.read(Table.TASKS)
+        else:
+            await self._client.propose(step.command)
         elapsed_s = await self._watcher.seen(step.is_done, LOOK_S) - began
         await asyncio.sleep(AFTERMATH_S)
         turns = long_turns(self._lab, at)
@@ -184,13 +190,15 @@ def wanted(size: int, where: Constraint, *command: str) -> ServiceSpec:
 
 def live(view: View, *, number: int, revision: int, is_placed: bool) -> bool:
     """Whether the service has that many live tasks of the revision, and they run if they can."""
-    rows = [row for row in view.tasks.values() if row.is_live]
-    states = {TaskState.RUNNING} if is_placed else {TaskState.PENDING}
-    return (
-        len(rows) == number
-        and {row.revision for row in rows} == {revision}
-        and {row.status.state for row in rows} == states
-    )
+    if len(view.tasks) < number:
+        return False
+    state = TaskState.RUNNING if is_placed else TaskState.PENDING
+    found = 0
+    for row in filter(attrgetter("is_live"), view.tasks.values()):
+        if row.revision != revision or row.status.state is not state:
+            return False  # early, since the managers need the processors
+        found += 1
+    return found == number
 
 
 def are_complete(view: View, *, number: int) -> bool:
@@ -221,9 +229,14 @@ async def measure(bench: Bench, kind: str, size: int, where: Constraint) -> None
     command = ScaleService(service_id=bench.service_id(), replicas=more)
     await bench.take(kind, size, Step("scale", command, size // 10, scaled))
     await bench.take(kind, size, other_act())
-    updated = partial(there, number=more, revision=2)
-    command = PutService(spec=wanted(more, where, "sleep", "7000"))
-    await bench.take(kind, size, Step("update", command, more, updated))
+    same = wanted(more, where, "sleep", "6000")
+    command = PutService(spec=evolve(same, task=evolve(same.task, reload=Reload())))
+    reloaded = partial(there, number=more, revision=2)
+    await bench.take(kind, size, Step("reload", command, more, reloaded))
+    updated = partial(there, number=more, revision=3)
+    newer = wanted(more, where, "sleep", "7000")
+    await bench.take(kind, size, Step("update", PutService(spec=newer), more, updated))
+    await bench.take(kind, size, Step("list", None, more, updated))
     command = RemoveService(service_id=bench.service_id())
     await bench.take(kind, size, Step("remove", command, more, is_empty))
     await bench.take(kind, size, other_act())
