@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 
-TURN_S = 0.02
+TURN_S = 0.01
 """The time that one part of a node may take in each turn of the event loop."""
 
 BRIEF_S = 0.001

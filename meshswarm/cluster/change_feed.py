@@ -22,6 +22,10 @@ MAX_KEYS = 50_000
 """How many changed keys are kept for one watcher. Beyond that, the watcher has to look at
 everything."""
 
+MAX_TOLD = 5_000
+"""How many keys one publication names. Beyond that, telling them would hold the event loop, so all
+watchers have to look at everything."""
+
 
 class Watch:
     """One watcher of the state. It holds no view: an old one would keep all its rows in memory."""
@@ -111,6 +115,8 @@ class ChangeFeed:
         self.old_views.note(before, len(before.tasks) if changed is None else len(changed))
         if changed is not None and not changed:
             return
+        if changed is not None and len(changed) > MAX_TOLD:
+            changed = None
         tables = ALL if changed is None else frozenset(map(itemgetter(0), changed))
         for watch in self._watches:
             if not watch.tables.isdisjoint(tables):

@@ -2,8 +2,8 @@
 
 The core decides everything (`raft`). The driver carries out each `Ready` in the order that
 `raft.ready` prescribes. All of it runs on the event loop and is never re-entered. Only large or
-slow writes go to the journal's thread, which reports back to the loop. Ticks come from the same
-loop, so a node whose loop is stuck sends no heartbeats either.
+slow writes, and the entries of a large cluster, go to threads, which report back to the loop. Ticks
+come from the same loop, so a node whose loop is stuck sends no heartbeats either.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
+from meshswarm.cluster.apply_thread import ApplyThread
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.collector_freeze import CollectorFreeze
 from meshswarm.cluster.delayed_sends import DelayedSends
@@ -32,7 +33,7 @@ from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.ready import Ready
 from meshswarm.raft.types import ConfChange, Entry, EntryKind, News, Snapshot
-from meshswarm.store.apply import advance
+from meshswarm.store.apply import Applied
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, Table, View
 
@@ -99,6 +100,7 @@ class Driver:
         self._arrived: tuple[Stored, View] | None = None
         self._losses = LossNotes(journal)
         self._foresight = EarlyApply()
+        self._thread = ApplyThread(hub, self._finish_for_thread)
         self._growth = CollectorFreeze()
         self._applied: list[tuple[Index, asyncio.Future[None]]] = []
         self._role_listeners: list[Callable[[], None]] = []
@@ -113,6 +115,7 @@ class Driver:
                 parts.create_task(self._tick_forever(), name="raft-ticks")
                 parts.create_task(self.snapshots.run(parts), name="raft-snapshots")
                 parts.create_task(self._losses.run(), name="raft-losses")
+                parts.create_task(self._thread.run(), name="raft-apply")
         finally:
             self._is_over = True
             await self.snapshots.close()
@@ -218,7 +221,7 @@ class Driver:
             self.snapshots.supply(peer)
         if ready.soft_state is not None:
             self._note_role()
-        if self.core.leads:  # last, because nobody waits for it
+        if self.core.leads and self._applies_here:  # last, because nobody waits for it
             self._foresight.look(self.hub.view, ready.entries)
 
     def _save(self, ready: Ready, token: int, arrived: Stored | None) -> None:
@@ -362,23 +365,33 @@ class Driver:
 
     # --- apply --------------------------------------------------------------------------------
 
+    @property
+    def _applies_here(self) -> bool:
+        """Whether the next entries are applied on the event loop."""
+        is_small = len(self.hub.view.tasks) <= self._settings.max_tasks_on_loop
+        return is_small and not self._thread.is_busy
+
     def _apply(self, committed: Sequence[Entry]) -> None:
-        view = self.hub.view
-        changed: list[frozenset[Key]] = []
-        for entry in committed:
-            assert entry.index == view.index + 1, f"applying {entry.index} after {view.index}"
-            if entry.kind is EntryKind.NORMAL:
-                applied = self._foresight.apply(view, entry)
-                view, outcome, rows = applied.view, applied.outcome, applied.changed
-                changed.append(rows)
-            else:
-                view = advance(view, index=entry.index, term=entry.term)
-                outcome, rows = Outcome(index=entry.index), frozenset()
+        if self._applies_here:
+            self._finish(committed, self._foresight.apply_all(self.hub.view, committed))
+        else:
+            self._thread.add(committed)
+
+    def _finish_for_thread(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
+        self._carefully(self._finish, committed, results)
+        if self._failure is not None:
+            self._thread.forget()
+        self.end_turn_soon()
+
+    def _finish(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
+        """Answer the proposers of applied entries, and publish the last view."""
+        for entry, applied in zip(committed, results, strict=True):
             if self._waiting:
-                self._settle(entry, outcome)
-            self.state_hash.note(view, outcome, rows)
-            self._growth.note(len(rows))
-        self.hub.publish(view, frozenset().union(*changed))
+                self._settle(entry, applied.outcome)
+            self.state_hash.note(applied.view, applied.outcome, applied.changed)
+            self._growth.note(len(applied.changed))
+        view = results[-1].view
+        self.hub.publish(view, frozenset[Key]().union(*(one.changed for one in results)))
         self.core.applied(view.index)
         if any(entry.kind is EntryKind.CONF_CHANGE for entry in committed):
             self.hub.wake(Table.MEMBERS)  # who is a manager also depends on Raft's membership
@@ -420,11 +433,18 @@ class Driver:
         """Process a leader's snapshot. `stored` and `view` are its file and state, or None if the
         core does not want the snapshot."""
         self._arrived = (stored, view) if stored is not None and view is not None else None
-        self.step(message)
+        self._carefully(self._take_snapshot, message)
         self._pump()
         if self._arrived is not None:  # the core needs the snapshot no more
             self.snapshots.discard(self._arrived[0])
             self._arrived = None
+
+    def _take_snapshot(self, message: InstallSnapshot) -> None:
+        """Carry out the core's answer even if this turn has no time left: the next turn would lack
+        the snapshot's state."""
+        self.core.step(message)
+        if self.core.has_ready():
+            self._carry_out(self.core.ready())
 
     def _install(self, snapshot: Snapshot) -> Stored:
         """Replace this manager's older state by the leader's."""
@@ -439,6 +459,7 @@ class Driver:
                         "a snapshot replaced the log, and may contain the command or not"
                     )
                 )
+        self._thread.forget()
         self.snapshots.installed(view.index)
         self.hub.publish(view, None)
         self.state_hash.restart(view)

@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.cluster.change_feed import MAX_KEYS, ChangeFeed
+from meshswarm.cluster.change_feed import MAX_KEYS, MAX_TOLD, ChangeFeed
 from meshswarm.ids import Index
 from meshswarm.store.view import Key, Table, View
 from tests.support.builders import node, service, task, view
@@ -46,8 +46,17 @@ async def test_a_watcher_that_fell_behind_looks_at_everything() -> None:
     hub = ChangeFeed(_at(1))
     with hub.watching() as watch:
         watch.take()
-        hub.publish(_at(2), _keys(*(str(n) for n in range(MAX_KEYS + 1))))
+        for first in range(0, MAX_KEYS + 1, MAX_TOLD):
+            hub.publish(_at(2), _keys(*map(str, range(first, first + MAX_TOLD))))
         assert watch.take() == (_at(2), None)
+
+
+async def test_all_watchers_look_at_everything_after_a_huge_change():
+    hub = ChangeFeed(_at(1))
+    with hub.watching() as watch, hub.watching_node(node("n1").id) as of_node:
+        watch.take(), of_node.take()
+        hub.publish(_at(2), _keys(*map(str, range(MAX_TOLD + 1))))
+        assert watch.take() == of_node.take() == (_at(2), None)
 
 
 async def test_a_watch_ends_with_its_block() -> None:
