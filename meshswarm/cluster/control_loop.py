@@ -104,8 +104,14 @@ class ControlLoop:
             log.info("the control loop starts")
             with self._driver.hub.watching(DECISIVE) as watch:
                 await self._reign(watch)
-            self._kept = Kept()  # it would keep old tasks in memory
             log.info("the control loop stops")
+            await self._drop_cache()
+
+    async def _drop_cache(self) -> None:
+        """Drop the results of earlier passes, which would keep old tasks in memory."""
+        kept, self._kept = self._kept, Kept()
+        if not is_light(self._driver.hub.view, None):
+            await asyncio.to_thread(kept.resting.forget)
 
     async def _reign(self, watch: Watch) -> None:
         """Decide and propose while this node leads."""

@@ -194,14 +194,14 @@ class Loads:
     """A cache of the nodes' loads in one view. It follows later views by their changed rows."""
 
     def __init__(self) -> None:
-        self._tasks: Map[TaskId, Task] = Map()
-        """The tasks from which the loads were counted."""
+        self._view = View()
+        """The view from which the loads were counted."""
         self._loads: dict[NodeId, Load] = {}
 
     def note_changes(self, view: View, changed: frozenset[Key] | None) -> None:
         """Note that a newer view has replaced the last one, and which rows may differ (None:
         all)."""
-        before, self._tasks = self._tasks, view.tasks
+        before, self._view = self._view, view
         if changed is None or not self._loads:
             self._loads.clear()
             return
@@ -212,37 +212,33 @@ class Loads:
 
     def of(self, view: View, node_id: NodeId) -> Load:
         """Return the node's load. A view that was not noted empties the cache."""
-        if view.tasks is not self._tasks:
+        if view.tasks is not self._view.tasks:
             self.note_changes(view, None)
         if node_id not in self._loads:
             self._loads[node_id] = load_of(view, node_id)
         return self._loads[node_id]
 
 
-def by_node(
-    before: Map[TaskId, Task], view: View, changed: Iterable[Key]
-) -> dict[NodeId, set[TaskId]]:
-    """Return the changed tasks by their nodes. `before` has the tasks before the change."""
+def by_node(before: View, view: View, changed: Iterable[Key]) -> dict[NodeId, set[TaskId]]:
+    """Return the tasks that have changed since the view `before`, by their nodes."""
     found: dict[NodeId, set[TaskId]] = {}
     for table, name in changed:
         if table is Table.TASKS:
-            task = view.tasks.get(TaskId(name)) or before.get(TaskId(name))
+            task = view.tasks.get(TaskId(name)) or before.tasks.get(TaskId(name))
             if task is not None and task.node_id is not None:
                 found.setdefault(task.node_id, set()).add(task.id)
     return found
 
 
-def followed(
-    load: Load, before: Map[TaskId, Task], view: View, task_ids: Iterable[TaskId]
-) -> Load | None:
+def followed(load: Load, before: View, view: View, task_ids: Iterable[TaskId]) -> Load | None:
     """Return a node's load in the view, or None if all its tasks must be counted again.
 
-    `load` is its load with the tasks `before`. Only those in `task_ids` have changed since.
+    `load` is its load in the view `before`. Only the tasks in `task_ids` have changed since.
     """
     gone: list[Task] = []
     new: list[Task] = []
     for task_id in sorted(task_ids):
-        old, task = _if_counted(before.get(task_id)), _if_counted(view.tasks.get(task_id))
+        old, task = _if_counted(before.tasks.get(task_id)), _if_counted(view.tasks.get(task_id))
         if old is None or task is None or _weight(old) != _weight(task):
             gone += [] if old is None else [old]
             new += [] if task is None else [task]

@@ -249,7 +249,7 @@ class PassState:
 
         The cache never gets these changes, since they may not be committed.
         """
-        before, touched = self.before.tasks, self._transaction.touched
+        before, touched = self.before, self._transaction.touched
         for one, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
             self._changed_on.setdefault(one, set()).update(task_ids)
         self._sorted_in = len(touched)

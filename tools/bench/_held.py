@@ -7,7 +7,8 @@ processor's time of this thread (`ms`) and by the clock (`wall_ms`), the longest
 (`what`), how much of it was the garbage collector's (`collecting_ms`), and in which functions the
 loop was seen after its first 20 ms (`seen`, the most frequent first). What other processes take of
 a busy host counts by the clock alone. A collection in another thread stops the loop too, so it gets
-a line of its own.
+a line of its own. So does any time in which the process worked and a sleeping thread could not
+wake.
 """
 
 import asyncio
@@ -93,10 +94,20 @@ class Watch:
         main_thread = threading.main_thread().ident
         assert main_thread is not None, "the main thread runs"
         while True:
-            time.sleep(LOOK_S)
+            self._sleep()
             if self._is_awake and time.monotonic() - self._woke_at > SEEN_AFTER_S:
                 frames = traceback.extract_stack(sys._current_frames()[main_thread])[-FRAMES:]
                 self._seen.append(" > ".join(f"{Path(f.filename).stem}.{f.name}" for f in frames))
+
+    def _sleep(self) -> None:
+        """Sleep for a moment, and note if another thread kept the interpreter meanwhile."""
+        began, worked = time.monotonic(), time.process_time()
+        time.sleep(LOOK_S)
+        late_ms = 1_000 * (time.monotonic() - began - LOOK_S)
+        ms = min(late_ms, 1_000 * (time.process_time() - worked))
+        if ms >= 2 * LEAST_MS:
+            row = {"ms": round(ms, 1), "wall_ms": round(late_ms, 1), "collecting_ms": 0.0}
+            self._write({"at": time.monotonic(), **row, "what": "all threads waited", "seen": {}})
 
     def _note_collection(self, phase: str, about: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
