@@ -9,6 +9,9 @@ loop was seen after its first 20 ms (`seen`, the most frequent first). What othe
 a busy host counts by the clock alone. A collection in another thread stops the loop too, so it gets
 a line of its own. So does any time in which the process worked and a sleeping thread could not
 wake.
+
+A virtual machine may count a pause of its processor as time of the thread that ran. `sampled_ms` is
+free of that: it counts only the kernel's ticks that met the thread, and is exact to one tick.
 """
 
 import asyncio
@@ -41,6 +44,9 @@ SEEN_AFTER_S = 0.02
 FRAMES, STACKS = 6, 3
 """The innermost functions of a stack that are noted, and the most frequent stacks."""
 
+THREAD_TICKS, PROCESS_TICKS = -4, -8
+"""Linux's clocks of the caller's processor time as sampled at each tick (`CPUCLOCK_PROF`)."""
+
 TURN, CALL = "_run_once", "_run"
 """The methods of asyncio's loop and handles that are measured; asyncio has no hook for them."""
 
@@ -63,11 +69,12 @@ class Watch:
 
         def turn(loop: Any) -> None:
             self._longest_s = self._collecting_s = 0.0
-            began = time.thread_time()
+            began, sampled = time.thread_time(), time.clock_gettime(THREAD_TICKS)
             run_once(loop)
             now = time.monotonic()
             self._is_awake = False
-            self._note(1_000 * (time.thread_time() - began), 1_000 * (now - self._woke_at))
+            took_s, sampled_s = time.thread_time() - began, _ticks_since(sampled, THREAD_TICKS)
+            self._note(1_000 * took_s, 1_000 * sampled_s, 1_000 * (now - self._woke_at))
 
         def select(selector: selectors.DefaultSelector, timeout: float | None = None) -> Any:
             events = wait(selector, timeout)
@@ -102,11 +109,13 @@ class Watch:
     def _sleep(self) -> None:
         """Sleep for a moment, and note if another thread kept the interpreter meanwhile."""
         began, worked = time.monotonic(), time.process_time()
+        sampled = time.clock_gettime(PROCESS_TICKS)
         time.sleep(LOOK_S)
         late_ms = 1_000 * (time.monotonic() - began - LOOK_S)
         ms = min(late_ms, 1_000 * (time.process_time() - worked))
         if ms >= 2 * LEAST_MS:
             row = {"ms": round(ms, 1), "wall_ms": round(late_ms, 1), "collecting_ms": 0.0}
+            row["sampled_ms"] = round(min(late_ms, 1_000 * _ticks_since(sampled, PROCESS_TICKS)), 1)
             self._write({"at": time.monotonic(), **row, "what": "all threads waited", "seen": {}})
 
     def _note_collection(self, phase: str, about: dict[str, int]) -> None:
@@ -117,17 +126,18 @@ class Watch:
             self._collecting_s += took_s
         elif phase == "stop" and (ms := round(1_000 * took_s, 1)) >= LEAST_MS:
             what = f"a collection of generation {about['generation']} in the thread {thread.name}"
-            times = dict.fromkeys(("ms", "wall_ms", "collecting_ms"), ms)
+            times = dict.fromkeys(("ms", "sampled_ms", "wall_ms", "collecting_ms"), ms)
             self._write({"at": time.monotonic(), **times, "what": what, "seen": {}})
 
     def _write(self, row: dict[str, object]) -> None:
         os.write(self._notes, f"{json.dumps(row)}\n".encode())  # one call, for any thread
 
-    def _note(self, took_ms: float, wall_ms: float) -> None:
+    def _note(self, took_ms: float, sampled_ms: float, wall_ms: float) -> None:
         if took_ms >= LEAST_MS or wall_ms >= LEAST_WALL_MS:
             row: dict[str, object] = {
                 "at": time.monotonic(),
                 "ms": round(took_ms, 1),
+                "sampled_ms": round(sampled_ms, 1),
                 "wall_ms": round(wall_ms, 1),
                 "what": self._what[:300],
             }
@@ -135,6 +145,10 @@ class Watch:
             row["seen"] = dict(Counter(self._seen).most_common(STACKS))
             self._write(row)
         self._seen.clear()
+
+
+def _ticks_since(before_s: float, clock: int) -> float:
+    return time.clock_gettime(clock) - before_s
 
 
 def _name_of(handle: Any) -> str:

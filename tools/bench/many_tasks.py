@@ -10,11 +10,14 @@ Further steps: all tasks get a revision in one entry, as when their files change
 a client reads all tasks (list); a join token is made (other_act), which wakes parts of a manager
 that have slept since before the update.
 
-Each line has the seconds until all is done, the microseconds for each task, the longest time that a
-turn of any manager's event loop took by the processor's time (`held_ms`; `collecting_ms` of it was
-the garbage collector's, and `held_by` the longest call), the longest one by the clock (`wall_ms`),
-in which a busy host may have run something else, and how many elections there were. A turn longer
-than a heartbeat would let followers doubt the leader.
+Each line has the seconds until all is done, the microseconds for each task, and the number of
+elections. It also has the longest time for which any manager's event loop was held, by one of its
+turns or by another thread (see `_held`):
+
+held_ms     by the processor's time; `collecting_ms` of it was the garbage collector's, and
+            `held_by` the longest call
+sampled_ms  by the kernel's ticks, which leave out the pauses of a virtual machine
+wall_ms     by the clock, in which a busy host may have run something else
 """
 
 import argparse
@@ -161,6 +164,7 @@ class Bench:
             elapsed_s=round(elapsed_s, 2),
             us_per_task=round(1e6 * elapsed_s / step.tasks),
             held_ms=longest["ms"],
+            sampled_ms=max((turn["sampled_ms"] for turn in turns), default=0.0),
             wall_ms=max((turn["wall_ms"] for turn in turns), default=0.0),
             collecting_ms=longest["collecting_ms"],
             elections=await self._elections() - elections,
