@@ -158,6 +158,7 @@ async def test_nothing_of_ours_leaks_into_the_command(ground: ProcessGround) -> 
                 await asyncio.sleep(0.002)
             while ["0", "1", "2"] != sorted(os.listdir(f"/proc/{pid}/fd")):  # noqa: ASYNC110
                 await asyncio.sleep(0.002)
+        await _until(lambda: bool(_proc(pid, "environ")))  # it is empty during an exec
         environment = _proc(pid, "environ").split("\0")
         assert {"MESHSWARM_TASK_ID=t1", "MESHSWARM_SLOT=1", "MESHSWARM_NODE=alpha"} <= set(
             environment
