@@ -304,7 +304,11 @@ def _may_vouch(state: RaftState, reign: LeaderState, forgetful: Progress) -> boo
 
 
 def on_heartbeat_reply(state: RaftState, reply: HeartbeatReply) -> None:
-    """Note that the peer still follows: confirm reads, and resume appends if it lags."""
+    """Note that the peer still follows: confirm reads, and resume appends if it lags.
+
+    A transferee is told again to campaign. It ignores that until it has applied all committed
+    membership changes.
+    """
     reign = state.reign
     if reign is None or reply.from_ not in reign.peers:
         return
@@ -312,6 +316,8 @@ def on_heartbeat_reply(state: RaftState, reply: HeartbeatReply) -> None:
     progress.heartbeat_answered(state.log.last_index)
     reign.reads.confirm(reply.from_, reply.read_position)
     _complete_reads(state, reign)
+    if reign.transferee == reply.from_:
+        _hand_over(state, reign)
 
 
 def commit(state: RaftState) -> None:
