@@ -259,8 +259,9 @@ class ManagerNode:
         """Let only the present members connect, and connect to new managers."""
         with self.driver.hub.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
             while True:
+                pause_s = self._admit_members(watch.take()[0])
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(self._admit_members(watch.take()[0])):
+                    async with asyncio.timeout(pause_s):
                         await watch.wait()
 
     def _admit_members(self, view: View) -> float | None:
