@@ -1,8 +1,7 @@
 """Apply the committed entries of a large cluster in a thread.
 
-A single entry may write every task of a service: for 50,000 tasks that takes half a second, in
-which the event loop must go on sending heartbeats. Applying has no side effects, so only its
-results have to be handled on the loop.
+A single entry may write every task of a service, and the event loop must go on sending heartbeats
+meanwhile. Applying has no side effects, so only its results have to be handled on the loop.
 """
 
 import asyncio

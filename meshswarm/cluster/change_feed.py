@@ -23,8 +23,8 @@ MAX_KEYS = 50_000
 everything."""
 
 MAX_TOLD = 5_000
-"""How many keys one publication names. Beyond that, telling them would hold the event loop, so all
-watchers have to look at everything."""
+"""The most changed keys that `publish` passes on. More would hold the event loop, so the watchers
+are then told to look at everything."""
 
 
 class Watch:

@@ -16,7 +16,7 @@ from immutables import Map
 from meshswarm.store.view import View
 
 AT_ONCE = 1_000
-"""How many tasks are freed in one step, which takes about 3 ms."""
+"""How many tasks are freed in one turn of the event loop."""
 
 FEW = 3_000
 """A view is freed as a whole if no more than this many rows were written after it."""

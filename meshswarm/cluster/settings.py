@@ -38,8 +38,7 @@ class ClusterSettings:
     max_pending_proposals: int = 10_000
     """How many proposals may wait for their commit. Further ones are refused."""
     max_tasks_on_loop: int = 2_000
-    """With more tasks than this, entries are applied in a thread. An entry that writes this many
-    takes 15 ms."""
+    """With more tasks than this, entries are applied in a thread. One entry may write them all."""
 
     state_window: int = 1_024
     """The number of entries between two comparisons of the managers' results."""
