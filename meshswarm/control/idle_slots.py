@@ -7,8 +7,9 @@ cost follows the size of the change, not the number of replicas.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 
+from meshswarm.control.finished_slots import FinishedSlots
 from meshswarm.control.ordered_set import Ordered, in_order
 from meshswarm.control.scale_down import Surplus
 from meshswarm.control.slots import Slot, slots_of
@@ -39,14 +40,20 @@ class ServiceSlots:
     """One service's slots, grouped by what they need.
 
     The groups are: slots at rest; slots whose only task waits for a node; slots with another
-    revision that wait for their turn in a rollout; slots that are being removed; and *restless*
-    slots, which are all others.
+    revision that wait for their turn in a rollout; finished slots; slots that are being removed;
+    and *restless* slots, which are all others.
     """
 
-    def __init__(self, revision: int, drained: frozenset[NodeId], rows: dict[TaskId, Task]) -> None:
-        self.revision, self.drained = revision, drained
-        """The revision and the drained nodes that the groups depend on. If either changes, the
-        service gets a new object."""
+    def __init__(
+        self,
+        revision: int,
+        drained: frozenset[NodeId],
+        rows: dict[TaskId, Task],
+        is_job: bool = False,
+    ) -> None:
+        self.revision, self.drained, self.is_job = revision, drained, is_job
+        """The groups depend on the revision, the drained nodes and the mode. If one of them
+        changes, the service gets a new object."""
         self._rows = rows
         """The tasks by id. The services share this map."""
         self._slots: dict[Key, set[TaskId]] = {}
@@ -67,6 +74,9 @@ class ServiceSlots:
         """Numbers of the slots at rest that no rollout has to watch any more."""
         self._unsettled = Ordered[int]()
         """Numbers of the slots at rest that a rollout may still have to watch."""
+        self.finished = FinishedSlots()
+        self._superseded = Ordered[Key]()
+        """A job's slots with tasks of earlier runs that have to be stopped or forgotten."""
         self._settled_by: UpdatePolicy | None = None
         self._free_from = 1
         """All slots below this number have a task."""
@@ -75,6 +85,20 @@ class ServiceSlots:
     def waiting(self) -> int:
         """Return how many slots wait for a node."""
         return sum(map(len, self._waiting.values()))
+
+    @property
+    def under_way(self) -> int:
+        """Return how many slots are at rest or wait for a node."""
+        return len(self._unsettled) + len(self.settled) + self.waiting
+
+    def first_under_way(self, most: int) -> list[Slot]:
+        """Return some of the slots that are at rest or wait for a node, `most` at most."""
+        waiting = (number for keys in self._waiting.values() for number, _ in keys)
+        return self.numbered(islice(chain(self._unsettled, self.settled, waiting), most))
+
+    def superseded(self, most: int) -> list[Slot]:
+        """Return a job's first slots with tasks of earlier runs to remove, `most` at most."""
+        return self._of(self._superseded.first(most))
 
     def others(self) -> list[Slot]:
         """Return the restless slots, in order."""
@@ -160,7 +184,7 @@ class ServiceSlots:
             else:
                 slots[key] = {task_id}
         for key in in_order(slots):
-            self._judge(key, slots[key])
+            self._judge(view, key, slots[key])
 
     def look_at(self, view: View, task_ids: Iterable[TaskId]) -> None:
         """Read these rows of the service again, and move their slots to the right groups."""
@@ -184,7 +208,7 @@ class ServiceSlots:
             members = self._slots[key]
             self._leave_all(key)
             if members:
-                self._judge(key, members)
+                self._judge(view, key, members)
             else:
                 del self._slots[key]
                 self.surplus.drop(key[0])
@@ -199,6 +223,8 @@ class ServiceSlots:
         self.never_begun.discard(key[0])
         self.settled.discard(key[0])
         self._unsettled.discard(key[0])
+        self.finished.discard(key[0])
+        self._superseded.discard(key)
 
     def forget(self) -> None:
         """Drop the slots, and their rows from the shared map.
@@ -212,31 +238,42 @@ class ServiceSlots:
     def _of(self, keys: Iterable[Key]) -> list[Slot]:
         return slots_of(self._rows[task_id] for key in keys for task_id in self._slots[key])
 
-    def _judge(self, key: Key, members: set[TaskId]) -> None:
+    def _judge(self, view: View, key: Key, members: set[TaskId]) -> None:
         """Put the slot into its group."""
         tasks = [self._rows[task_id] for task_id in members]
         for task in tasks:
             self._forget_waiting(key, task)
         is_left = self._note_use(key[0], tasks)
         self._note_ended(key, tasks)
+        if self.is_job and any(t.revision != self.revision and not _is_going(t) for t in tasks):
+            self._superseded.add(key)
         if is_left:
             return
         if self.revision == GONE:
-            if all(map(_is_going, tasks)):
-                return
-        elif key[0] and (left := self._left(tasks)) is not None:
-            if self._is_at_rest(left):
-                self._unsettled.add(key[0])
-                return
-            if self._waits_for_rollout(left, tasks):
-                self.outdated.add(key[0])
-                return
-            if self._only_waits(left, tasks):
-                self._waiting.setdefault(_told_of(left), Ordered()).add(key)
-                if left.revision != self.revision:
-                    self.never_begun.add(key[0])
-                return
-        self._restless.add(key)
+            is_idle = all(map(_is_going, tasks))
+        else:
+            is_idle = bool(key[0]) and (
+                self.finished.add(view, tasks) or self._add_live(key, tasks)
+            )
+        if not is_idle:
+            self._restless.add(key)
+
+    def _add_live(self, key: Key, tasks: list[Task]) -> bool:
+        """Put the slot into the group of its live task; return whether there is such a group."""
+        left = self._left(tasks)
+        if left is None:
+            return False
+        if self._is_at_rest(left):
+            self._unsettled.add(key[0])
+        elif self._waits_for_rollout(left, tasks):
+            self.outdated.add(key[0])
+        elif self._only_waits(left, tasks):
+            self._waiting.setdefault(_told_of(left), Ordered()).add(key)
+            if left.revision != self.revision:
+                self.never_begun.add(key[0])
+        else:
+            return False
+        return True
 
     def _note_ended(self, key: Key, tasks: list[Task]) -> None:
         """Note whether the slot has ended tasks to forget."""
@@ -267,12 +304,11 @@ class ServiceSlots:
             if not members:
                 del self._waiting[_told_of(task)]
 
-    @staticmethod
-    def _left(tasks: list[Task]) -> Task | None:
+    def _left(self, tasks: list[Task]) -> Task | None:
         """Return the slot's only task, apart from up to `HISTORY` ended ones; None if there are
         more."""
         if len(tasks) > 1:
-            left = [task for task in tasks if not _is_history(task)]
+            left = [task for task in tasks if not _is_history(task, self.is_job)]
             if len(left) != 1 or len(tasks) - 1 > HISTORY:
                 return None
             tasks = left
@@ -368,14 +404,15 @@ class IdleSlots:
         """Return the service's slots as they are in the view. `drained` are the drained nodes."""
         service = view.services.get(service_id)
         revision = service.revision if service is not None else GONE
-        known = self._known.get(service_id)
+        is_job = service is not None and service.spec.mode.is_job
+        known, basis = self._known.get(service_id), (revision, drained, is_job)
         unsure = self._unsure.pop(service_id, ())
-        if known is not None and (known.revision, known.drained) == (revision, drained):
+        if known is not None and (known.revision, known.drained, known.is_job) == basis:
             known.look_at(view, unsure)
             return known
         if known is not None:
             known.forget()
-        known = self._known[service_id] = ServiceSlots(revision, drained, self._rows)
+        known = self._known[service_id] = ServiceSlots(revision, drained, self._rows, is_job)
         known.look_first(view, service_id)
         return known
 
@@ -399,11 +436,13 @@ def _key_of(task: Task) -> Key:
     return (task.slot, "" if task.slot else task.node_id or "")
 
 
-def _is_history(task: Task) -> bool:
+def _is_history(task: Task, is_job: bool) -> bool:
     """Return whether the task has ended and no decision needs it.
 
-    Failed tasks do not count, since placement needs them.
+    Failed tasks do not count, since placement needs them. Nor do a job's completed tasks: they
+    complete their slot.
     """
     state = task.status.state
     is_failure = state in (TaskState.FAILED, TaskState.REJECTED)
-    return state.is_terminal and not is_failure and task.desired is not DesiredState.REMOVE
+    is_needed = is_failure or (is_job and state is TaskState.COMPLETE)
+    return state.is_terminal and not is_needed and task.desired is not DesiredState.REMOVE

@@ -6,6 +6,7 @@ at its deadline. All state is in rows, so a new leader continues where the old o
 """
 
 from collections.abc import Sequence
+from itertools import islice, takewhile
 
 from attrs import evolve, frozen
 
@@ -29,6 +30,18 @@ MAX_QUOTED = 200
 
 
 @frozen(kw_only=True)
+class Unlisted:
+    """The numbers of a job's slots that a pass only counts."""
+
+    complete: int = 0
+    failed: int = 0
+    under_way: int = 0
+    """Open slots whose task needs nothing from this pass, or only a node."""
+    missing: int = 0
+    """Open slots without a task, for which this pass has no room."""
+
+
+@frozen(kw_only=True)
 class Tally:
     """A job's slots by their outcome."""
 
@@ -36,6 +49,22 @@ class Tally:
     failed: tuple[Slot, ...]
     open: tuple[Slot, ...]
     """Slots that may still complete, in the order in which they are filled."""
+    more: Unlisted = Unlisted()
+
+    @property
+    def all_complete(self) -> int:
+        """Return how many slots are complete."""
+        return len(self.complete) + self.more.complete
+
+    @property
+    def all_failed(self) -> int:
+        """Return how many slots have failed."""
+        return len(self.failed) + self.more.failed
+
+    @property
+    def all_open(self) -> int:
+        """Return how many slots may still complete."""
+        return len(self.open) + self.more.under_way + self.more.missing
 
 
 def reconcile_run(whatif: PassState, service: Service) -> list[CreateTask]:
@@ -48,17 +77,23 @@ def reconcile_run(whatif: PassState, service: Service) -> list[CreateTask]:
 
 
 def _run_tasks(whatif: PassState, service: Service, run: Run) -> list[CreateTask]:
-    slots = _wanted(whatif, service)
-    tally = tally_of(whatif.view, service, slots)
+    _remove_earlier_runs(whatif, service)
+    if whatif.is_full:
+        return []
+    tally = _tally(whatif, service)
     run = _judged(whatif, service, run, tally)
     if run != whatif.view.runs[service.id]:
         _write(whatif, run)
     if run.phase is RunPhase.FAILED:
         _stop(whatif, tally.open)
-    if run.phase.is_over:
-        return []
-    room = service.spec.max_concurrent or len(tally.open)
-    room -= sum(_is_under_way(slot) for slot in tally.open)
+        _stop(whatif, whatif.slots_of(service.id).first_under_way(whatif.room + 1))
+    return [] if run.phase.is_over else _fill(whatif, service, tally)
+
+
+def _fill(whatif: PassState, service: Service, tally: Tally) -> list[CreateTask]:
+    """Continue the open slots; return the new tasks that still need a node."""
+    room = service.spec.max_concurrent or tally.all_open
+    room -= tally.more.under_way + sum(_is_under_way(slot) for slot in tally.open)
     drafts: list[CreateTask] = []
     held = unmet(whatif.view, service)
     for slot in tally.open:
@@ -112,21 +147,36 @@ def why_failed(view: View, service: Service, slot: Slot) -> str | None:
 # --- slots --------------------------------------------------------------------------------------
 
 
-def _wanted(whatif: PassState, service: Service) -> list[Slot]:
-    """Return the slots that must complete; remove all others, and the tasks of earlier runs."""
-    view = whatif.view
-    old = [task for task in view.tasks_of(service.id) if task.revision != service.revision]
+def _remove_earlier_runs(whatif: PassState, service: Service) -> None:
+    slots = whatif.slots_of(service.id).superseded(whatif.room + 1)
+    old = (task for slot in slots for task in slot.tasks if task.revision != service.revision)
     remove(whatif, slots_of(old))
-    slots = slots_of(whatif.view.tasks_of(service.id))
+
+
+def _tally(whatif: PassState, service: Service) -> Tally:
+    """Return the slots that must complete, and remove all others."""
+    known = whatif.slots_of(service.id)
     if service.spec.mode.is_global:
-        wanted, unwanted = slots_by_node(whatif, service, slots)
-    else:
-        numbered = {slot.number: slot for slot in slots if slot.number}
-        numbers = range(1, service.spec.replicas + 1)
-        wanted = [numbered.get(number, Slot(number=number)) for number in numbers]
-        unwanted = [slot for slot in slots if slot.number not in numbers]
-    remove(whatif, unwanted)
-    return wanted
+        wanted, unwanted = slots_by_node(whatif, service, known.everyone())
+        remove(whatif, unwanted)
+        return tally_of(whatif.view, service, wanted)
+    remove(whatif, known.numbered(known.surplus.beyond(service.spec.replicas, whatif.room + 1)))
+    return _numbered_tally(whatif, service)
+
+
+def _numbered_tally(whatif: PassState, service: Service) -> Tally:
+    """Return the slots of a replicated job. Only those that may need a command are listed, and the
+    first that failed."""
+    known, replicas = whatif.slots_of(service.id), service.spec.replicas
+    leaving = takewhile(lambda number: number <= replicas, known.left)
+    shown = known.finished.failed.first(1)
+    slots = [*known.others(), *known.numbered((*leaving, *shown))]
+    slots += [Slot(number=number) for number in islice(known.free(replicas), whatif.room + 1)]
+    slots.sort(key=lambda slot: slot.number)
+    complete, failed = len(known.finished.complete), len(known.finished.failed) - len(shown)
+    missing = replicas - len(slots) - complete - failed - known.under_way
+    more = Unlisted(complete=complete, failed=failed, under_way=known.under_way, missing=missing)
+    return evolve(tally_of(whatif.view, service, slots), more=more)
 
 
 def _was_begun(slot: Slot, service: Service) -> bool:
@@ -171,9 +221,9 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
     """
     if run.phase is RunPhase.FAILED:
         return run
-    reachable = [slot for slot in tally.open if not _is_out_of_reach(whatif.view, slot)]
-    ended = len(tally.complete) + len(tally.failed)
-    counted = evolve(run, completed=len(tally.complete), failed=len(tally.failed))
+    reachable = tally.all_open - sum(_is_out_of_reach(whatif.view, slot) for slot in tally.open)
+    ended = tally.all_complete + tally.all_failed
+    counted = evolve(run, completed=tally.all_complete, failed=tally.all_failed)
     if run.phase is RunPhase.COMPLETE:
         # A node has joined or returned, and a global job runs there as well.
         goes_on = evolve(counted, phase=RunPhase.RUNNING, reason=RunReason.NONE, message="")
@@ -193,7 +243,7 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
         return counted
     message = (
         f"not complete after {deadline_s:g} s, its deadline: "
-        f"{len(tally.complete)} of {ended + len(tally.open)} slots were"
+        f"{tally.all_complete} of {ended + tally.all_open} slots were"
     )
     return evolve(counted, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message)
 
@@ -217,7 +267,9 @@ def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet
     Such a run fails, since the job would not fire again while the run waited. A service that was
     deployed by itself keeps waiting: its user can repair the dependency.
     """
-    if run.job_id is None or any(slot.tasks for slot in (*tally.complete, *tally.open)):
+    if run.job_id is None or tally.more.complete or tally.more.under_way:
+        return None
+    if any(slot.tasks for slot in (*tally.complete, *tally.open)):
         return None
     held = unmet(view, service)
     return held if held is not None and held.needs_user else None
@@ -230,7 +282,7 @@ def _is_out_of_reach(view: View, slot: Slot) -> bool:
 
 def _over(view: View, service: Service, run: Run, tally: Tally) -> Run:
     """Return the ended run: complete, or failed if a slot failed."""
-    total = len(tally.complete) + len(tally.failed)
+    total = tally.all_complete + tally.all_failed
     if not tally.failed:
         message = f"{run.completed} of {total} slots are complete"
         return evolve(run, phase=RunPhase.COMPLETE, reason=RunReason.DONE, message=message)

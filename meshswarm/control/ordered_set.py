@@ -51,6 +51,10 @@ class Ordered(Generic[T]):
         if value in self:
             del self._values[bisect_left(self._values, value)]
 
+    def count_from(self, least: T) -> int:
+        """Return how many values are not smaller than this one."""
+        return len(self._values) - bisect_left(self._values, least)
+
     def first(self, most: int) -> list[T]:
         """Return the smallest values, `most` at most."""
         return self._values[:most]

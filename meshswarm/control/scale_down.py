@@ -6,7 +6,7 @@ service.
 
 from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heapreplace
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 
 from meshswarm.control.ordered_set import Ordered
 from meshswarm.ids import NodeId
@@ -16,16 +16,18 @@ class Surplus:
     """The numbers of a service's slots, by the nodes on which their tasks run."""
 
     def __init__(self) -> None:
+        self._numbers = Ordered[int]()
         self._idle = Ordered[int]()
         self._running: dict[NodeId, Ordered[int]] = {}
         self._nodes: dict[int, NodeId] = {}
 
     def __len__(self) -> int:
-        return len(self._idle) + len(self._nodes)
+        return len(self._numbers)
 
     def put(self, number: int, node_id: NodeId | None) -> None:
         """Note that the slot's task runs on this node (None: that it does not run)."""
-        self.drop(number)
+        self._numbers.add(number)
+        self._unplace(number)
         if node_id is None:
             self._idle.add(number)
         else:
@@ -34,6 +36,10 @@ class Surplus:
 
     def drop(self, number: int) -> None:
         """Note that the service no longer has this slot."""
+        self._numbers.discard(number)
+        self._unplace(number)
+
+    def _unplace(self, number: int) -> None:
         self._idle.discard(number)
         node_id = self._nodes.pop(number, None)
         if node_id is not None:
@@ -50,10 +56,10 @@ class Surplus:
         """Return the slots to remove first, `most` at most."""
         return list(islice(chain(self._idle.last(most), self._fullest()), most))
 
-    def beyond(self, replicas: int) -> list[int]:
-        """Return the slots with numbers greater than this one, the greatest first."""
-        numbers = chain(self._idle, self._nodes)
-        return sorted((number for number in numbers if number > replicas), reverse=True)
+    def beyond(self, replicas: int, most: int | None = None) -> list[int]:
+        """Return the slots with numbers above `replicas`, the greatest first, `most` at most."""
+        greatest = self._numbers.last(len(self) if most is None else most)
+        return list(takewhile(lambda number: number > replicas, greatest))
 
     def _fullest(self) -> Iterator[int]:
         """Yield the last slot of the fullest node, then continue as if that slot were gone.

@@ -77,9 +77,11 @@ def place(whatif: PassState, service_id: ServiceId, drafts: Sequence[CreateTask]
     if service is None or not (drafts or service_id in whatif.view.unplaced):
         return
     tasks = _wanting(whatif, service, drafts)
+    finished = whatif.slots_of(service_id).finished
     left: list[tuple[Group, Sequence[Waiting]]] = []
     for group in _groups(whatif, service, tasks, drafts):
         failures = recent_failures(tasks, group.revision, whatif.now_ms)
+        failures += finished.recent_failures(group.revision, whatif.now_ms)
         members = _place_group(whatif, group, failures)
         if members and group.home is not None and not group.home.is_firm:
             group = evolve(group, members=members, home=None)

@@ -117,11 +117,19 @@ def recent_failures(tasks: Iterable[Task], revision: int, now_ms: int) -> Counte
         task.node_id
         for task in tasks
         if task.node_id is not None
-        and task.status.state in (TaskState.FAILED, TaskState.REJECTED)
-        and task.status.reason not in STOPPED_OUTSIDE
+        and counts_against_node(task)
         and task.revision == revision
-        and task.desired <= DesiredState.RUNNING
         and task.created_at_ms > now_ms - RECENT_MS
+    )
+
+
+def counts_against_node(task: Task) -> bool:
+    """Return whether the task failed on a node without being stopped."""
+    return (
+        task.status.state in (TaskState.FAILED, TaskState.REJECTED)
+        and task.node_id is not None
+        and task.status.reason not in STOPPED_OUTSIDE
+        and task.desired <= DesiredState.RUNNING
     )
 
 

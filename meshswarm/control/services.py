@@ -124,11 +124,12 @@ def _divide_slots(
     rollout = whatif.view.rollouts.get(service.id)
     is_rolled_out = rollout is not None and rollout.phase.is_active
     moves = (slot for slot in others if is_outdated(slot, service) or leaves(whatif.view, slot))
-    if is_rolled_out or slots.outdated or slots.never_begun or any(moves):
+    if is_rolled_out or SettledSlots(slots).outdated or any(moves):
         unsettled = slots.settle(policy_of(whatif.view, service), partial(is_settled, whatif))
         on_dead = {number for node in _dead(whatif.view) for number in slots.surplus.on(node)}
         counted = SettledSlots(slots, frozenset(on_dead & slots.settled))
-        others += slots.numbered(sorted({*unsettled, *counted.on_dead_nodes}))
+        watched = {*unsettled, *counted.on_dead_nodes, *slots.finished.troubled}
+        others += slots.numbered(sorted(watched))
     shares = service.spec.task.anchor_service is not None
     is_paired = shares or bool(followers_of(whatif.view, service.spec.name))
     most = whatif.room + 1
@@ -160,7 +161,7 @@ def _replicated(
     strays = [slot for slot in slots if slot.number == 0]
     taken = [slot for slot in slots if slot.number > 0 and not slot.is_left]
     if is_paired:
-        extra = known.surplus.beyond(replicas)[:most]
+        extra = known.surplus.beyond(replicas, most)
     else:
         extra = known.surplus.first(min(most, max(0, len(known.surplus) - replicas)))
     going = set(extra)

@@ -1,7 +1,7 @@
 """Count the slots of a rollout that need no look one by one.
 
 Most slots of a large service either have the old revision and wait for their turn, or have had the
-new one for so long that the rollout no longer watches them.
+new one for so long that the rollout no longer watches them, or have completed with it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -10,6 +10,7 @@ from itertools import chain, islice
 from attrs import frozen
 
 from meshswarm.control.idle_slots import ServiceSlots
+from meshswarm.control.ordered_set import Ordered
 from meshswarm.control.slots import Slot
 
 
@@ -25,19 +26,22 @@ class SettledSlots:
     @property
     def well(self) -> int:
         """Return how many of these slots have the current revision and are well."""
-        return len(self.known.settled) - len(self.on_dead_nodes) if self.known else 0
+        if self.known is None:
+            return 0
+        return len(self.known.settled) + len(self.known.finished.well) - len(self.on_dead_nodes)
 
     @property
     def outdated(self) -> int:
         """Return how many of these slots wait for their turn."""
-        return len(self.known.outdated) + len(self.known.never_begun) if self.known else 0
+        return sum(map(len, self._outdated_groups()))
 
     def __contains__(self, key: str) -> bool:
         """Return whether the slot with this name is only counted."""
         if self.known is None or not key.isdecimal():
             return False
         known, number = self.known, int(key)
-        return number in known.settled or number in known.outdated or number in known.never_begun
+        is_well = number in known.settled or number in known.finished.well
+        return is_well or any(number in group for group in self._outdated_groups())
 
     def next_outdated(self, failed: Collection[str], most: int) -> Sequence[Slot]:
         """Return the first slots to renew, `most` at most; those that `failed` come last."""
@@ -51,9 +55,13 @@ class SettledSlots:
         return self.known.numbered(islice(numbers, most))
 
     def _outdated(self) -> Iterable[int]:
-        """Return the outdated slots. Those without a node come first: renewing them interrupts
-        nothing."""
-        return chain(self.known.never_begun, self.known.outdated) if self.known else ()
+        return chain.from_iterable(self._outdated_groups())
+
+    def _outdated_groups(self) -> tuple[Ordered[int], ...]:
+        """Return the outdated slots. Those in which nothing runs come first: renewing them
+        interrupts nothing."""
+        known = self.known
+        return (known.finished.outdated, known.never_begun, known.outdated) if known else ()
 
 
 NOTHING = SettledSlots()

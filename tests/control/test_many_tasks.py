@@ -1,5 +1,5 @@
-"""A service of many tasks: what it costs to create, scale, update and remove them grows with their
-number, and not with its square.
+"""A service of many tasks: what it costs to create, scale, update, finish and remove them grows
+with their number, and not with its square.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,13 @@ from meshswarm.control.ordered_set import SORTED_AT_ONCE, in_order
 from meshswarm.control.pass_cache import Kept
 from meshswarm.ids import TaskId
 from meshswarm.model.rollout import UpdatePolicy
-from meshswarm.model.service import Comparison, Constraint
+from meshswarm.model.service import (
+    Comparison,
+    Constraint,
+    Mode,
+    RestartCondition,
+    RestartPolicy,
+)
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
 from meshswarm.store.commands import (
     Batch,
@@ -48,6 +54,8 @@ class Large:
         self.view = view([node(f"n{number}") for number in range(NODES)])
         self.now_ms, self.kept = NOW_MS, Kept()
         self.dirty: frozenset[Key] | None = None
+        self.started = TaskState.RUNNING
+        """The state that the agents report of a task that they have started."""
         self.spec = service_spec(
             "web",
             replicas=replicas,
@@ -89,7 +97,7 @@ class Large:
                 task = self.view.tasks.get(TaskId(name)) if table is Table.TASKS else None
                 if task is None or task.node_id != node_id or task.status.state.is_terminal:
                     continue
-                state = TaskState.RUNNING
+                state = self.started
                 if task.desired > DesiredState.RUNNING:
                     state = TaskState.SHUTDOWN
                 if task.status.state is not state:
@@ -133,6 +141,41 @@ def test_twice_as_many_tasks_cost_twice_as_much(
         large = Large(replicas, is_placed=is_placed)
         command = step(large)
         efforts.append(effort_of(partial(large.settle, command)))
+    assert efforts[1] <= 2.3 * efforts[0], efforts
+
+
+def _once(large: Large, mode: Mode) -> Command:
+    task = evolve(large.spec.task, restart=RestartPolicy(condition=RestartCondition.NONE))
+    large.spec = evolve(large.spec, mode=mode, task=task)
+    return _created(large)
+
+
+def _again(large: Large, mode: Mode) -> Command:
+    large.settle(_once(large, mode))
+    task = evolve(large.spec.task, command=("sleep", "2"))
+    return PutService(spec=evolve(large.spec, task=task))
+
+
+@pytest.mark.parametrize("mode", [Mode.REPLICATED, Mode.REPLICATED_JOB])
+@pytest.mark.parametrize(
+    ("step", "started"),
+    [
+        (_once, TaskState.COMPLETE),
+        (_once, TaskState.FAILED),
+        (_once, TaskState.RUNNING),
+        (_again, TaskState.COMPLETE),
+        (_again, TaskState.RUNNING),
+    ],
+)
+def test_twice_as_many_tasks_that_run_once_cost_twice_as_much(step, started, mode):
+    efforts = []
+    for replicas in (FEW, MANY):
+        large = Large(replicas, is_placed=True)
+        large.started = started
+        efforts.append(effort_of(partial(large.settle, step(large, mode))))
+        newest = large.view.service_named("web").revision
+        states = [t.status.state for t in large.view.tasks.values() if t.revision == newest]
+        assert states == [started] * replicas
     assert efforts[1] <= 2.3 * efforts[0], efforts
 
 
