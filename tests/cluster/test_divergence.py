@@ -13,6 +13,7 @@ import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
+from immutables import Map
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.divergence import Divergence
@@ -33,7 +34,7 @@ from meshswarm.store.apply import Applied
 from meshswarm.store.commands import PutService
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
-from tests.support.builders import commit, service_spec
+from tests.support.builders import commit, service, service_spec, task
 from tests.support.managers import FAST, Manager, idle_service, managers, until
 from tests.support.patience import PATIENCE_S
 
@@ -85,6 +86,15 @@ def test_whoever_starts_anywhere_tells_the_same_from_the_next_window_on(start: i
         [window for window in windows if window.index - WINDOW >= start],
         [index for index in states if index > start],
     ) == _told(HISTORY, start)
+
+
+@pytest.mark.parametrize("start", [0, 59, 60, 119, 120, 121])
+def test_a_large_state_is_compared_less_often_and_at_the_same_entries(monkeypatch, start):
+    monkeypatch.setattr("meshswarm.cluster.state_hash.TASKS_A_MINUTE", 1)
+    tasks = Map({"t1": task(service("web"))})
+    history = [evolve(one, view=evolve(one.view, tasks=tasks)) for one in HISTORY]
+    expected = [index for index in range(120, 3 * WINDOW + 1, 120) if index > start]
+    assert _told(history, start)[1] == expected
 
 
 @pytest.mark.parametrize("index", [SAMPLED_EVERY, WINDOW])
