@@ -2,21 +2,26 @@
 
     python3 -m tools.bench._held NOTES node start --config FILE
 
-A line of NOTES is a JSON object: when (`at`, seconds of the monotonic clock), how long by the
-processor's time of this thread (`ms`) and by the clock (`wall_ms`), the longest call in that turn
-(`what`), how much of it was the garbage collector's (`collecting_ms`), and in which functions the
-loop was seen after its first 20 ms (`seen`, the most frequent first). What other processes take of
-a busy host counts by the clock alone. A collection in another thread stops the loop too, so it gets
-a line of its own. So does any time in which the process worked and a sleeping thread could not
-wake.
+A turn lasts from one look of the loop at its sockets and timers to the next. That includes a wait
+for work of up to `LOOK_S`, and the time in which another thread keeps the loop from waking. A line
+of NOTES is a JSON object about one turn:
 
-A virtual machine may count a pause of its processor as time of the thread that ran. `sampled_ms` is
-free of that: it counts only the kernel's ticks that met the thread, and is exact to one tick.
+at             when it ended, in seconds of the monotonic clock
+wall_ms        how long it took by the clock, in which a busy host may have run other processes
+ms             how much of that time this process worked, in any thread. Other threads hold the
+               loop too, since Python runs one at a time
+sampled_ms     the same by the kernel's ticks, exact to one tick. A virtual machine may count a
+               pause of its processor as time of the running thread, but does not tick meanwhile.
+own_ms         how long the loop's own thread worked
+collecting_ms  how long the garbage collector worked, in any thread
+what           the longest call
+seen           in which functions the threads were seen after the first 20 ms
 """
 
 import asyncio
 import gc
 import json
+import math
 import os
 import selectors
 import sys
@@ -24,7 +29,10 @@ import threading
 import time
 import traceback
 from collections import Counter
+from itertools import islice
+from operator import sub
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from meshswarm.cli.main import main
@@ -36,16 +44,19 @@ LEAST_WALL_MS = 50.0
 """The same by the clock."""
 
 LOOK_S = 0.005
-"""Between two looks at what the loop does ..."""
+"""The loop waits no longer than this for work."""
 
 SEEN_AFTER_S = 0.02
-"""... in turns that last longer than this."""
+"""The stacks of turns that last longer than this are noted."""
 
 FRAMES, STACKS = 6, 3
 """The innermost functions of a stack that are noted, and the most frequent stacks."""
 
-THREAD_TICKS, PROCESS_TICKS = -4, -8
-"""Linux's clocks of the caller's processor time as sampled at each tick (`CPUCLOCK_PROF`)."""
+IDLE = frozenset({"wait", "_worker", "_work"})
+"""The functions in which threads wait for work."""
+
+PROCESS_TICKS = -8
+"""Linux's clock of this process's processor time as sampled at each tick (`CPUCLOCK_PROF`)."""
 
 TURN, CALL = "_run_once", "_run"
 """The methods of asyncio's loop and handles that are measured; asyncio has no hook for them."""
@@ -57,30 +68,35 @@ class Watch:
     def __init__(self, notes: Path) -> None:
         self._notes = os.open(notes, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         self._longest_s, self._what = 0.0, ""
-        self._collecting_s = self._collects_at = self._woke_at = 0.0
-        self._is_awake = False
+        self._collecting_s = self._collects_at = 0.0
+        self._began_at = math.inf
+        """When the present turn began."""
         self._seen: list[str] = []
         """The stacks of this turn. Another thread appends them, which a list allows at any time."""
 
     def install(self) -> None:
-        """Measure all loops of this process."""
+        """Measure the loop of this process's main thread."""
         wait = selectors.DefaultSelector.select
         run_once, run = getattr(asyncio.BaseEventLoop, TURN), getattr(asyncio.Handle, CALL)
 
         def turn(loop: Any) -> None:
+            if not _is_main_thread():
+                run_once(loop)
+                return
             self._longest_s = self._collecting_s = 0.0
-            began, sampled = time.thread_time(), time.clock_gettime(THREAD_TICKS)
+            before = _processor_times()
             run_once(loop)
-            now = time.monotonic()
-            self._is_awake = False
-            took_s, sampled_s = time.thread_time() - began, _ticks_since(sampled, THREAD_TICKS)
-            self._note(1_000 * took_s, 1_000 * sampled_s, 1_000 * (now - self._woke_at))
+            wall_s, self._began_at = time.monotonic() - self._began_at, math.inf
+            if 1_000 * wall_s >= LEAST_MS:
+                self._note(wall_s, *map(sub, _processor_times(), before))
+            self._seen.clear()
 
         def select(selector: selectors.DefaultSelector, timeout: float | None = None) -> Any:
-            events = wait(selector, timeout)
-            if threading.current_thread() is threading.main_thread():
-                self._woke_at, self._is_awake = time.monotonic(), True
-            return events
+            if not _is_main_thread():
+                return wait(selector, timeout)
+            timeout = LOOK_S if timeout is None else min(timeout, LOOK_S)
+            self._began_at = time.monotonic()
+            return wait(selector, timeout)
 
         def call(handle: Any) -> None:
             began = time.thread_time()
@@ -97,58 +113,51 @@ class Watch:
         setattr(selectors.DefaultSelector, "select", select)  # noqa: B010 -- it is no plain method
 
     def _look(self) -> None:
-        """Note now and then what a long turn is doing."""
-        main_thread = threading.main_thread().ident
-        assert main_thread is not None, "the main thread runs"
+        """Note now and then what the threads do in a long turn."""
         while True:
-            self._sleep()
-            if self._is_awake and time.monotonic() - self._woke_at > SEEN_AFTER_S:
-                frames = traceback.extract_stack(sys._current_frames()[main_thread])[-FRAMES:]
-                self._seen.append(" > ".join(f"{Path(f.filename).stem}.{f.name}" for f in frames))
+            time.sleep(SEEN_AFTER_S / 2)
+            if time.monotonic() - self._began_at > SEEN_AFTER_S:
+                others = sys._current_frames()
+                del others[threading.get_ident()]
+                self._seen += filter(None, map(_stack_of, others.values()))
 
-    def _sleep(self) -> None:
-        """Sleep for a moment, and note if another thread kept the interpreter meanwhile."""
-        began, worked = time.monotonic(), time.process_time()
-        sampled = time.clock_gettime(PROCESS_TICKS)
-        time.sleep(LOOK_S)
-        late_ms = 1_000 * (time.monotonic() - began - LOOK_S)
-        ms = min(late_ms, 1_000 * (time.process_time() - worked))
-        if ms >= 2 * LEAST_MS:
-            row = {"ms": round(ms, 1), "wall_ms": round(late_ms, 1), "collecting_ms": 0.0}
-            row["sampled_ms"] = round(min(late_ms, 1_000 * _ticks_since(sampled, PROCESS_TICKS)), 1)
-            self._write({"at": time.monotonic(), **row, "what": "all threads waited", "seen": {}})
-
-    def _note_collection(self, phase: str, about: dict[str, int]) -> None:
+    def _note_collection(self, phase: str, _: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
-        now, thread = time.thread_time(), threading.current_thread()
-        took_s, self._collects_at = now - self._collects_at, now
-        if phase == "stop" and thread is threading.main_thread():
-            self._collecting_s += took_s
-        elif phase == "stop" and (ms := round(1_000 * took_s, 1)) >= LEAST_MS:
-            what = f"a collection of generation {about['generation']} in the thread {thread.name}"
-            times = dict.fromkeys(("ms", "sampled_ms", "wall_ms", "collecting_ms"), ms)
-            self._write({"at": time.monotonic(), **times, "what": what, "seen": {}})
+        now = time.thread_time()
+        if phase == "stop":
+            self._collecting_s += now - self._collects_at
+        self._collects_at = now
 
-    def _write(self, row: dict[str, object]) -> None:
-        os.write(self._notes, f"{json.dumps(row)}\n".encode())  # one call, for any thread
-
-    def _note(self, took_ms: float, sampled_ms: float, wall_ms: float) -> None:
-        if took_ms >= LEAST_MS or wall_ms >= LEAST_WALL_MS:
-            row: dict[str, object] = {
-                "at": time.monotonic(),
-                "ms": round(took_ms, 1),
-                "sampled_ms": round(sampled_ms, 1),
-                "wall_ms": round(wall_ms, 1),
-                "what": self._what[:300],
-            }
-            row["collecting_ms"] = round(1_000 * self._collecting_s, 1)
-            row["seen"] = dict(Counter(self._seen).most_common(STACKS))
-            self._write(row)
-        self._seen.clear()
+    def _note(self, wall_s: float, worked_s: float, sampled_s: float, own_s: float) -> None:
+        times_s = {
+            "wall_ms": wall_s,
+            "ms": min(wall_s, worked_s),
+            "sampled_ms": min(wall_s, sampled_s),
+            "own_ms": own_s,
+            "collecting_ms": self._collecting_s,
+        }
+        times = {name: round(1_000 * seconds, 1) for name, seconds in times_s.items()}
+        if times["ms"] >= LEAST_MS or times["wall_ms"] >= LEAST_WALL_MS:
+            seen = dict(Counter(self._seen).most_common(STACKS))
+            row = {"at": time.monotonic(), **times, "what": self._what[:300], "seen": seen}
+            os.write(self._notes, f"{json.dumps(row)}\n".encode())
 
 
-def _ticks_since(before_s: float, clock: int) -> float:
-    return time.clock_gettime(clock) - before_s
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _processor_times() -> tuple[float, float, float]:
+    """Return the time of this process, the same by the kernel's ticks, and that of this thread."""
+    return time.process_time(), time.clock_gettime(PROCESS_TICKS), time.thread_time()
+
+
+def _stack_of(innermost: FrameType) -> str:
+    """Return the innermost functions of a thread; empty if it is idle."""
+    if innermost.f_code.co_name in IDLE:
+        return ""
+    codes = [frame.f_code for frame, _ in islice(traceback.walk_stack(innermost), FRAMES)]
+    return " > ".join(f"{Path(code.co_filename).stem}.{code.co_name}" for code in reversed(codes))
 
 
 def _name_of(handle: Any) -> str:

@@ -3,7 +3,7 @@
     python3 tools/run.py bench many_tasks [--size 500 --size 5000] [--only waiting] [--agents 20]
 
 waiting  no node takes the tasks: create them, scale by a tenth, update all, remove the service
-placed   agents run them (`_agents`); also a service whose tasks end at once by themselves (finish)
+placed   agents run them (`_agents`); also tasks that end at once, of a service (finish) and a job
 one_host  the same as plain processes on the leader's own host, 2,000 of them unless told otherwise
 
 Further steps: all tasks get a revision in one entry, as when their files change in place (reload);
@@ -14,8 +14,8 @@ Each line has the seconds until all is done, the microseconds for each task, and
 elections. It also has the longest time for which any manager's event loop was held, by one of its
 turns or by another thread (see `_held`):
 
-held_ms     by the processor's time; `collecting_ms` of it was the garbage collector's, and
-            `held_by` the longest call
+held_ms     by the processor's time of all its threads; `collecting_ms` of it was the garbage
+            collector's, and `held_by` the longest call
 sampled_ms  by the kernel's ticks, which leave out the pauses of a virtual machine
 wall_ms     by the clock, in which a busy host may have run something else
 """
@@ -46,6 +46,7 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
     Constraint,
+    Mode,
     RestartCondition,
     RestartPolicy,
     ServiceSpec,
@@ -207,7 +208,8 @@ def live(view: View, *, number: int, revision: int, is_placed: bool) -> bool:
 
 def are_complete(view: View, *, number: int) -> bool:
     """Whether that many tasks have come to their end."""
-    return sum(row.status.state is TaskState.COMPLETE for row in view.tasks.values()) == number
+    states = (row.status.state for row in view.tasks.values())
+    return len(view.tasks) == number and all(state is TaskState.COMPLETE for state in states)
 
 
 def is_empty(view: View) -> bool:
@@ -245,11 +247,17 @@ async def measure(bench: Bench, kind: str, size: int, where: Constraint) -> None
     await bench.take(kind, size, Step("remove", command, more, is_empty))
     await bench.take(kind, size, other_act())
     if is_placed:
-        brief = wanted(size, where, "true")
-        once = evolve(brief.task, restart=RestartPolicy(condition=RestartCondition.NONE))
-        complete = partial(are_complete, number=size)
-        command = PutService(spec=evolve(brief, task=once))
-        await bench.take(kind, size, Step("finish", command, size, complete))
+        await measure_ends(bench, kind, size, where)
+
+
+async def measure_ends(bench: Bench, kind: str, size: int, where: Constraint) -> None:
+    """Run tasks that end at once, as a service and as a job, and remove them."""
+    brief = wanted(size, where, "true")
+    once = evolve(brief.task, restart=RestartPolicy(condition=RestartCondition.NONE))
+    complete = partial(are_complete, number=size)
+    for name, mode in (("finish", Mode.REPLICATED), ("job", Mode.REPLICATED_JOB)):
+        command: Command = PutService(spec=evolve(brief, task=once, mode=mode))
+        await bench.take(kind, size, Step(name, command, size, complete))
         command = RemoveService(service_id=bench.service_id())
         await bench.take(kind, size, Step("forget", command, size, is_empty))
 
