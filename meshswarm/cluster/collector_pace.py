@@ -13,7 +13,7 @@ import gc
 import time
 from collections.abc import Callable
 
-EVERY_S = 0.25
+EVERY_S = 0.1
 """The time between two runs that the clock starts."""
 
 LONG_S = 0.005

@@ -12,13 +12,14 @@ error.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from meshswarm import __version__, codec
 from meshswarm.cluster.divergence_note import must_not_run, write_note
 from meshswarm.cluster.driver import Driver
+from meshswarm.cluster.snapshot_files import unhurried
 from meshswarm.cluster.state_hash import Comparison, Fingerprint, Kind, Verdict, state_fingerprint
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, NodeId
@@ -30,6 +31,9 @@ log = logging.getLogger("meshswarm.cluster")
 
 FINGERPRINT = "fingerprint"
 """The mesh notification [version, kind, index, digest]."""
+
+SHARE = 0.25
+"""The share of one core's time that the fingerprint of a state may take."""
 
 
 class Divergence:
@@ -54,19 +58,33 @@ class Divergence:
         self._views: deque[View] = deque(maxlen=1)
         """The view whose fingerprint is due. A newer one replaces it."""
         self._due = asyncio.Event()
+        self._has_ended = False
         driver.state_hash.tell = self._tell
         driver.state_hash.due = self._note_due
         endpoint.on_notify(FINGERPRINT, self._on_fingerprint, roles={PeerRole.MANAGER})
 
     async def run(self) -> None:
         """Compute fingerprints of whole states when due, one at a time, outside the event loop."""
-        while True:
-            await self._due.wait()
-            self._due.clear()
-            try:
-                self._tell(await asyncio.to_thread(state_fingerprint, self._views.pop()))
-            except Exception:  # the manager works without this comparison
-                log.exception("cannot compare the state with that of the other managers")
+        try:
+            while True:
+                await self._due.wait()
+                self._due.clear()
+                await self._compare_state()
+        finally:
+            self._has_ended = True
+
+    async def _compare_state(self) -> None:
+        try:
+            self._tell(await asyncio.to_thread(state_fingerprint, self._views.pop(), self._paced))
+        except Exception:  # the manager works without this comparison
+            log.exception("cannot compare the state with that of the other managers")
+
+    def _paced(self, parts: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the parts slowly, and give up when the manager ends, so as not to delay that."""
+        for part in unhurried(parts, SHARE):
+            if self._has_ended:
+                raise Unavailable("the manager ended while its state was compared")
+            yield part
 
     def _note_due(self, view: View) -> None:
         self._driver.hub.old_views.note(view)  # the feed may skip this view for a newer one

@@ -345,8 +345,8 @@ def remove_unfinished(directory: Path, *, newest: Index) -> None:
 def unhurried(slices: Iterable[T], share: float) -> Iterator[T]:
     """Yield the slices slowly, so that other threads of this process get the rest of its time.
 
-    Python runs one thread at a time and switches every 5 ms. A thread that never waits would add
-    that much to each turn of the event loop.
+    Python runs one thread at a time. A thread that never waits takes its share of each turn of the
+    event loop.
     """
     began = time.perf_counter()
     for part in slices:

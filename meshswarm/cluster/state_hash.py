@@ -16,7 +16,7 @@ from hashing, this module is pure.
 import hashlib
 import struct
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from enum import Enum
 from heapq import nsmallest
 
@@ -27,7 +27,7 @@ from meshswarm.ids import Index, NodeId
 from meshswarm.store.feed import row_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, View
-from meshswarm.store.view_encoding import view_slices
+from meshswarm.store.view_encoding import view_steps
 
 SAMPLED_EVERY = 64
 """The rows of every 64th entry are compared, not those of all entries: to encode a row costs more
@@ -66,10 +66,15 @@ class Fingerprint:
     digest: bytes
 
 
-def state_fingerprint(view: View) -> Fingerprint:
-    """Return the fingerprint of a whole view. This takes as long as encoding the view."""
+def state_fingerprint(
+    view: View, paced: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
+) -> Fingerprint:
+    """Return the fingerprint of a whole view. This takes as long as encoding the view.
+
+    `paced` passes on the encoded parts, and may pause between them.
+    """
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-    for part in view_slices(view):
+    for part in paced(view_steps(view)):
         digest.update(part)
     return Fingerprint(Kind.STATE, view.index, digest.digest())
 

@@ -153,7 +153,8 @@ class SimJournal(Journal):
             raise Unavailable("another snapshot is being saved")
         self._saving = True
         try:
-            job = partial(write_snapshot, self._directory, CLUSTER, meta, slices, self.key)
+            filled = filter(None, slices)
+            job = partial(write_snapshot, self._directory, CLUSTER, meta, filled, self.key)
             stored: Stored = await self._loop.run_in_executor(None, job)
             await self._durable(Adopt(stored))
             await self._durable(Drop(Index(max(0, meta.index - keep))))

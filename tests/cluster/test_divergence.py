@@ -3,8 +3,10 @@
 import asyncio
 import logging
 import sys
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -301,6 +303,28 @@ async def test_a_view_that_is_due_before_the_last_one_is_hashed_is_hashed_too(
         running.cancel()
     digests = [call.args[2][3] for call in notify.call_args_list]
     assert [state_fingerprint(first).digest, state_fingerprint(second).digest] == digests
+
+
+async def test_a_fingerprint_is_given_up_when_its_manager_ends(tmp_path, monkeypatch):
+    began, ended = threading.Event(), threading.Event()
+
+    def endless(view):
+        began.set()
+        try:
+            yield from repeat(b"", 100_000_000)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr("meshswarm.cluster.state_hash.view_steps", endless)
+    driver, endpoint = Mock(), Mock()
+    divergence = Divergence(driver, endpoint, lambda: [Mock(id=B)], tmp_path)
+    async with asyncio.TaskGroup() as parts:
+        running = parts.create_task(divergence.run(), name="divergence")
+        driver.state_hash.due(View())
+        await until(began.is_set)
+        running.cancel()
+    await until(ended.is_set)
+    assert not endpoint.link.called
 
 
 async def test_an_error_in_the_comparison_does_not_end_the_manager(
