@@ -6,6 +6,7 @@ n nodes cost n + k log n.
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import cache
 
 from attrs import evolve, frozen
 
@@ -79,9 +80,14 @@ def place(whatif: PassState, service_id: ServiceId, drafts: Sequence[CreateTask]
     tasks = _wanting(whatif, service, drafts)
     finished = whatif.slots_of(service_id).finished
     left: list[tuple[Group, Sequence[Waiting]]] = []
+
+    @cache  # in a rollout, each slot may be a group of its own
+    def failures_of(revision: int) -> Counter[NodeId]:
+        listed = recent_failures(tasks, revision, whatif.now_ms)
+        return listed + finished.recent_failures(revision, whatif.now_ms)
+
     for group in _groups(whatif, service, tasks, drafts):
-        failures = recent_failures(tasks, group.revision, whatif.now_ms)
-        failures += finished.recent_failures(group.revision, whatif.now_ms)
+        failures = failures_of(group.revision)
         members = _place_group(whatif, group, failures)
         if members and group.home is not None and not group.home.is_firm:
             group = evolve(group, members=members, home=None)
