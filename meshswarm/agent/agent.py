@@ -182,7 +182,11 @@ class Agent:
 
     def _entry_feed(self, root: FilesRoot) -> EntryFeed:
         feed = EntryFeed(
-            self._endpoint, lambda: self.manager, lambda: self.records, self._runtimes, root
+            self._endpoint,
+            lambda: self.manager,
+            self._supervisor.entry_records,
+            self._runtimes,
+            root,
         )
         if self._traffic is not None:
             self._traffic.followers.append(feed.follow)
@@ -286,7 +290,7 @@ class Agent:
         except (TimeoutError, MeshswarmError) as error:
             log.warning("stopping without an announcement: %s", str(error) or "no answer")
             return
-        if self._has_leases():
+        if self._supervisor.has_leases:
             self._save_contact()
         log.info("announced a restart within=%gs", restart_ms / 1_000)
 
@@ -303,12 +307,9 @@ class Agent:
         """Keep noting the last contact for the next process, while a task with `stop_after` runs
         here."""
         while True:
-            if self._has_leases():
+            if self._supervisor.has_leases:
                 await self._disk.finish(self._save_contact)
             await asyncio.sleep(NOTE_CONTACT_S)
-
-    def _has_leases(self) -> bool:
-        return any(c.assignment and c.assignment.spec.stop_after_s for c in self.records.values())
 
     def _save_contact(self) -> None:
         try:

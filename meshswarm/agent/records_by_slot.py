@@ -1,10 +1,12 @@
 """Find the records of tasks that affect each other. Pure, without side effects.
 
 These are tasks in the same slot, and tasks that share another one's network, processes or memory.
+The index also has the few kinds of tasks that the agent looks for again and again.
 """
 
 from meshswarm.agent.task_record import Records, TaskRecord
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.entry import ENTRY
 
 Place = tuple[ServiceId, int]
 
@@ -17,6 +19,12 @@ class Slots:
         self._places: dict[TaskId, Place | None] = {}
         self._anchors: dict[TaskId, TaskId] = {}
         self._followers: dict[TaskId, dict[TaskId, None]] = {}
+        self.of_entry: set[TaskId] = set()
+        """The tasks of the HTTP entry."""
+        self.leased: set[TaskId] = set()
+        """The tasks with `stop_after`."""
+        self.unassigned: set[TaskId] = set()
+        """The tasks without an assignment."""
 
     def put(self, record: TaskRecord) -> None:
         """Note the task's slot, and the task whose network, processes or memory it shares."""
@@ -27,9 +35,22 @@ class Slots:
         if record.anchor is not None and record.task_id not in self._anchors:
             self._anchors[record.task_id] = record.anchor
             self._followers.setdefault(record.anchor, {})[record.task_id] = None
+        self._ungroup(record.task_id)
+        if record.assignment is None:
+            self.unassigned.add(record.task_id)
+            return
+        if record.assignment.task.service_name == ENTRY:
+            self.of_entry.add(record.task_id)
+        if record.assignment.spec.stop_after_s:
+            self.leased.add(record.task_id)
+
+    def _ungroup(self, task_id: TaskId) -> None:
+        for group in (self.of_entry, self.leased, self.unassigned):
+            group.discard(task_id)
 
     def drop(self, task_id: TaskId) -> None:
         """Forget a task."""
+        self._ungroup(task_id)
         if task_id in self._places:
             place = self._places.pop(task_id)
             del self._tasks[place][task_id]

@@ -139,6 +139,18 @@ class Supervisor:
         """Return the present record of each task."""
         return self._records
 
+    @property
+    def has_leases(self) -> bool:
+        """Return whether a task has `stop_after`."""
+        return bool(self._slots.leased)
+
+    def entry_records(self) -> Records:
+        """Return the records of the HTTP entry's tasks."""
+        return self._records_of(self._slots.of_entry)
+
+    def _records_of(self, task_ids: set[TaskId]) -> Records:
+        return {task_id: self._records[task_id] for task_id in sorted(task_ids)}
+
     async def run(self) -> None:
         """Look after the node's tasks until cancelled. This ends none of them."""
         try:
@@ -197,7 +209,8 @@ class Supervisor:
                 for part in assignment_batches.parts_of(change, self._records):
                     await self._turns.next()
                     self._take(part)
-                self._take(assignment_batches.found_meanwhile(change, self._records))
+                found = self._records if change.full else self._records_of(self._slots.unassigned)
+                self._take(assignment_batches.found_meanwhile(change, found))
                 self._index = change.index
                 self._untaken.popleft()
             self._news.clear()

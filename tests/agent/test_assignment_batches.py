@@ -11,6 +11,7 @@ from meshswarm.agent.records_by_slot import Slots
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.ids import TaskId
 from meshswarm.loop_turns import Turns
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.store.assignments import AssignmentChange
 from tests.agent.assignments import assignment, full, spec, upsert
@@ -74,6 +75,20 @@ def test_only_tasks_of_the_same_slot_concern_each_other() -> None:
     assert {"t1"} == slots.beside(records[TaskId("t1")], records).keys()
     slots.drop(TaskId("t1"))
     assert {} == slots.beside(records[TaskId("t1")], records)
+
+
+def test_the_index_follows_which_tasks_are_unassigned_leased_or_of_the_entry():
+    slots, found = Slots(), TaskRecord(task_id=TaskId("t1"), held=remains("t1"))
+    plain = assignment("t1")
+    entry = evolve(plain, task=evolve(plain.task, service_name=ENTRY))
+    leased = evolve(plain, spec=evolve(plain.spec, stop_after_s=6.0))
+    seen = []
+    for told in (None, entry, leased, plain, leased):
+        slots.put(evolve(found, assignment=told))
+        seen.append((len(slots.unassigned), len(slots.of_entry), len(slots.leased)))
+    assert seen == [(1, 0, 0), (0, 1, 0), (0, 0, 1), (0, 0, 0), (0, 0, 1)]
+    slots.drop(found.task_id)
+    assert not slots.leased
 
 
 def test_a_task_concerns_those_that_share_its_network() -> None:

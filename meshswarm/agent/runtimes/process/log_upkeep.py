@@ -3,6 +3,7 @@
 import logging
 import os
 import threading
+from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,19 +16,21 @@ log = logging.getLogger(__name__)
 
 
 class LogTender:
-    """Maintains the files. Methods block, so call them in a thread. Only one call works at a
-    time."""
+    """Maintains the files. `tend` blocks, so call it in a thread. Only one call works at a time."""
 
     def __init__(self, root: Path, keep_bytes: int) -> None:
         self._root = str(root)
         self._keep_bytes = keep_bytes
         self._sizes: dict[tuple[TaskId, Stream], int] = {}
         self._lock = threading.Lock()
+        self._forgotten: deque[TaskId] = deque()
+        """Tasks whose sizes the next round drops."""
 
     def tend(self, task_ids: Iterable[TaskId]) -> None:
         """Check the logs of these tasks. Errors are logged, and the work is tried again next
         time."""
         with self._lock:
+            self._drop_forgotten()
             for task_id in task_ids:
                 for stream in STREAMS:
                     try:
@@ -36,8 +39,12 @@ class LogTender:
                         log.warning("cannot tend task=%s stream=%s: %s", task_id, stream, error)
 
     def forget(self, task_id: TaskId) -> None:
-        """Forget a task whose logs were removed."""
-        with self._lock:
+        """Forget a task whose logs were removed. The event loop calls this, so it never waits."""
+        self._forgotten.append(task_id)
+
+    def _drop_forgotten(self) -> None:
+        while self._forgotten:
+            task_id = self._forgotten.popleft()
             for stream in STREAMS:
                 self._sizes.pop((task_id, stream), None)
 
