@@ -16,7 +16,7 @@ from collections.abc import Callable
 EVERY_S = 0.1
 """The time between two runs that the clock starts."""
 
-LONG_S = 0.005
+LONG_S = 0.003
 """A run is long if it takes this much processor time."""
 
 MIDDLE, OLDEST = 1, 2
