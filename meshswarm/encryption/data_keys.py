@@ -52,7 +52,8 @@ class DataKey:
     def encrypt(self, data: bytes, place: bytes) -> bytes:
         """Return the data encrypted. Only somebody who names the same place can decrypt it."""
         nonce = os.urandom(NONCE_BYTES)
-        return nonce + crypto_aead_xchacha20poly1305_ietf_encrypt(data, place, nonce, self.secret)
+        encrypted = crypto_aead_xchacha20poly1305_ietf_encrypt(data, place, nonce, self.secret)
+        return b"".join((nonce, encrypted))  # unlike `+`, it lets other threads run during the copy
 
     def decrypt(self, sealed: bytes, place: bytes) -> bytes:
         """Return the data that `encrypt` has encrypted.
@@ -68,7 +69,7 @@ class DataKey:
     def sealed(self, data: bytes, place: bytes) -> bytes:
         """Return the content of a small encrypted file, which names its key. `KeyRing.opened` reads
         it."""
-        return _MAGIC + self.id + self.encrypt(data, place)
+        return b"".join((_MAGIC, self.id, self.encrypt(data, place)))
 
 
 @frozen
