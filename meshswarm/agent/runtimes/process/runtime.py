@@ -244,9 +244,14 @@ class ProcessRuntime:
             check.cancel()
 
     async def _tend_logs(self) -> None:
+        """Check the logs in slices: thousands of short system calls in a row can keep the event
+        loop from getting the interpreter."""
+        thread = Calls("process logs", 1)
         while True:
             await asyncio.sleep(log_times.INTERVAL_S)
-            await self._calls.run(self._logs.tend, list(self._pidfds))
+            # An empty round still drops the forgotten tasks.
+            for some in list(_slices(list(self._pidfds))) or [()]:
+                await thread.run(self._logs.tend, some)
 
     # --- health -----------------------------------------------------------------------------------
 
