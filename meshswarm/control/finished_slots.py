@@ -61,7 +61,7 @@ class FinishedSlots:
         return True
 
     def discard(self, number: int) -> None:
-        """Remove the slot, if it is here."""
+        """Remove the slot from all groups."""
         if number not in self.complete and not (self.failed or self.outdated):
             return
         for group in (self.complete, self.failed, self.outdated, self.well, self.troubled):

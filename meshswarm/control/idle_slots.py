@@ -439,8 +439,7 @@ def _key_of(task: Task) -> Key:
 def _is_history(task: Task, is_job: bool) -> bool:
     """Return whether the task has ended and no decision needs it.
 
-    Failed tasks do not count, since placement needs them. Nor do a job's completed tasks: they
-    complete their slot.
+    Placement needs failed tasks, and a job needs its completed ones.
     """
     state = task.status.state
     is_failure = state in (TaskState.FAILED, TaskState.REJECTED)

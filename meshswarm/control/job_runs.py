@@ -31,7 +31,7 @@ MAX_QUOTED = 200
 
 @frozen(kw_only=True)
 class Unlisted:
-    """The numbers of a job's slots that a pass only counts."""
+    """How many of a job's slots a pass only counts, by their outcome."""
 
     complete: int = 0
     failed: int = 0
@@ -102,7 +102,8 @@ def _fill(whatif: PassState, service: Service, tally: Tally) -> list[CreateTask]
         is_new = not _is_under_way(slot)
         if is_new and (room <= 0 or (held is not None and not _was_begun(slot, service))):
             continue
-        _leave_drained_node(whatif, slot)
+        if _leave_drained_node(whatif, slot):
+            continue
         made = keep(whatif, service, slot)
         if made is not None:
             room -= is_new
@@ -165,12 +166,13 @@ def _tally(whatif: PassState, service: Service) -> Tally:
 
 
 def _numbered_tally(whatif: PassState, service: Service) -> Tally:
-    """Return the slots of a replicated job. Only those that may need a command are listed, and the
-    first that failed."""
+    """List a replicated job's slots that may need a command, and its first failed slot; count the
+    others."""
     known, replicas = whatif.slots_of(service.id), service.spec.replicas
     leaving = takewhile(lambda number: number <= replicas, known.left)
     shown = known.finished.failed.first(1)
-    slots = [*known.others(), *known.numbered((*leaving, *shown))]
+    slots = [slot for slot in known.others() if slot.number]  # the job may have been global
+    slots += known.numbered((*leaving, *shown))
     slots += [Slot(number=number) for number in islice(known.free(replicas), whatif.room + 1)]
     slots.sort(key=lambda slot: slot.number)
     complete, failed = len(known.finished.complete), len(known.finished.failed) - len(shown)
@@ -188,20 +190,22 @@ def _is_under_way(slot: Slot) -> bool:
     return slot.live is not None or bool(slot.stopping)
 
 
-def _leave_drained_node(whatif: PassState, slot: Slot) -> None:
-    """Stop a task that must leave its node.
+def _leave_drained_node(whatif: PassState, slot: Slot) -> bool:
+    """Stop a task that must leave its node; return whether it was stopped.
 
     A task that is never replaced may finish there, up to the node's deadline.
     """
     view, task = whatif.view, slot.live
     if task is None or not is_leaving(view, task):
-        return
+        return False
     by_ms = goes_by_ms(view, task)
     is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
     if not is_once or (by_ms is not None and by_ms <= whatif.now_ms):
         whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
-    elif by_ms is not None:
+        return True
+    if by_ms is not None:
         whatif.look_again(task.service_id, by_ms)
+    return False
 
 
 def _stop(whatif: PassState, slots: Sequence[Slot]) -> None:

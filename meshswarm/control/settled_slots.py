@@ -1,7 +1,8 @@
 """Count the slots of a rollout that need no look one by one.
 
 Most slots of a large service either have the old revision and wait for their turn, or have had the
-new one for so long that the rollout no longer watches them, or have completed with it.
+new one for so long that the rollout no longer watches them. Slots that have completed with the
+new revision need no look either.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -116,3 +116,12 @@ def test_a_complete_job_that_becomes_a_service_is_started_again():
     world.propose(PutService(spec=evolve(spec, mode=Mode.REPLICATED)))
     world.settle()
     assert len(world.healthy(world.view.service_named("batch"))) == 1
+
+
+def test_a_global_service_that_becomes_a_job_fills_only_numbered_slots():
+    world, spec = ModelWorld(*NODES), service_spec("batch", mode=Mode.GLOBAL)
+    world.propose(PutService(spec=spec))
+    world.settle()
+    world.propose(PutService(spec=evolve(spec, mode=Mode.REPLICATED_JOB, replicas=3)))
+    world.control()
+    assert sorted(row.slot for row in world.view.tasks.values() if row.is_live) == [1, 2, 3]

@@ -213,3 +213,13 @@ def test_a_drained_nodes_task_is_repeated_elsewhere_unless_it_must_run_once() ->
 def test_a_job_without_completions_is_complete() -> None:
     before = view([N1], [_job(replicas=0)])
     assert (RunPhase.COMPLETE, RunReason.DONE, 0, 0) == _run(carried_out(before, decided(before)))
+
+
+def test_a_task_whose_delay_is_over_is_not_started_on_a_drained_node():
+    job, drained = _job(), evolve(N1, availability=Availability.DRAIN)
+    ready = task(job, 1, drained, TaskState.READY, desired=DesiredState.READY)
+    decision = decided(view([drained, N2], [job], [ready]))
+    assert decision.refused == ()
+    assert of_kind(decision, SetDesired) == [
+        SetDesired(task_id=ready.id, desired=DesiredState.SHUTDOWN)
+    ]
