@@ -1,7 +1,7 @@
 """Find the records of tasks that affect each other. Pure, without side effects.
 
 These are tasks in the same slot, and tasks that share another one's network, processes or memory.
-The index also has the few kinds of tasks that the agent looks for again and again.
+The index also has the tasks of the HTTP entry, those with `stop_after`, and unassigned ones.
 """
 
 from meshswarm.agent.task_record import Records, TaskRecord

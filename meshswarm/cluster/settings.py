@@ -43,7 +43,8 @@ class ClusterSettings:
     state_window: int = 1_024
     """The number of entries between two comparisons of the managers' results."""
     state_every_ms: int = 60_000
-    """The log time between two comparisons of the managers' whole states, with few tasks."""
+    """The log time between two comparisons of the managers' whole states. Each 10,000 tasks add
+    this time again."""
 
     @property
     def tick_ms(self) -> int:

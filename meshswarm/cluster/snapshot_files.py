@@ -51,6 +51,9 @@ WORTH_IT, STORED_AT_ONCE = 0.9, 15
 """If compression leaves more than `WORTH_IT` of a frame, the next `STORED_AT_ONCE` frames are
 stored uncompressed. Compressing encrypted secrets and archives takes time and saves nothing."""
 
+MAX_PAUSE_S = 1.0
+"""The longest pause between two slices. A slice seems long if the process was suspended."""
+
 SLICES_BETWEEN_FREEZES = 16
 """About 1 MiB of state, with a few thousand rows. The garbage collector needs some milliseconds for
 them."""
@@ -352,7 +355,7 @@ def unhurried(slices: Iterable[T], share: float) -> Iterator[T]:
     for part in slices:
         yield part
         worked = time.perf_counter() - began
-        time.sleep(worked * (1 / share - 1))
+        time.sleep(min(MAX_PAUSE_S, worked * (1 / share - 1)))
         began = time.perf_counter()
 
 

@@ -7,7 +7,7 @@ command differently can break this unnoticed. There are two fingerprints:
   every 64th one wrote. It is cheap and finds differences soon. Windows begin at the same indexes on
   all managers. After a restart or a snapshot, a manager takes part again from the next window on.
 - One of the whole *state*, after the first entry of each minute of log time. It finds every
-  difference. Large states are compared less often, so that the cost of a minute has a limit.
+  difference. Large states are compared less often, to limit the processor time it takes.
 
 The majority is assumed to be right. Without a majority, nobody can say which state is wrong. Apart
 from hashing, this module is pure.
@@ -40,7 +40,7 @@ KEPT = 64
 """How many fingerprints wait for those of the other managers. Beyond that, the oldest are
 dropped."""
 
-TASKS_A_MINUTE = 10_000
+TASKS_PER_EXTRA_MINUTE = 10_000
 """For each further 10,000 tasks, comparisons of whole states are one more minute apart."""
 
 DIGEST_BYTES = 16
@@ -117,7 +117,7 @@ class RollingHash:
     def _end_minute(self, view: View) -> None:
         """Report the view if its entry is the first of a period. The period's length depends on the
         view alone, so all managers choose the same entries."""
-        period_ms = self._state_every_ms * (1 + len(view.tasks) // TASKS_A_MINUTE)
+        period_ms = self._state_every_ms * (1 + len(view.tasks) // TASKS_PER_EXTRA_MINUTE)
         before_ms, self._next_ms = self._next_ms - 1, self._after(view.clock_ms)
         if view.clock_ms // period_ms > before_ms // period_ms:
             self.due(view)

@@ -92,7 +92,7 @@ def test_whoever_starts_anywhere_tells_the_same_from_the_next_window_on(start: i
 
 @pytest.mark.parametrize("start", [0, 59, 60, 119, 120, 121])
 def test_a_large_state_is_compared_less_often_and_at_the_same_entries(monkeypatch, start):
-    monkeypatch.setattr("meshswarm.cluster.state_hash.TASKS_A_MINUTE", 1)
+    monkeypatch.setattr("meshswarm.cluster.state_hash.TASKS_PER_EXTRA_MINUTE", 1)
     tasks = Map({"t1": task(service("web"))})
     history = [evolve(one, view=evolve(one.view, tasks=tasks)) for one in HISTORY]
     expected = [index for index in range(120, 3 * WINDOW + 1, 120) if index > start]
