@@ -1,5 +1,6 @@
 """`dev` piece by piece: its files, its processes, and what it measures."""
 
+import itertools
 import json
 import os
 import signal
@@ -23,7 +24,14 @@ from meshswarm.cli.dev.processes import Pulse
 from meshswarm.cli.main import main
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, NotFound, Unavailable
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import (
+    Comparison,
+    Constraint,
+    Mode,
+    RestartCondition,
+    RestartPolicy,
+    RuntimeKind,
+)
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.settings import load_client_context, load_settings
@@ -33,6 +41,7 @@ from tests.support.fake_cluster import (
     cluster_of,
     managers,
     running,
+    service,
     stack,
     with_stack,
     with_task,
@@ -287,6 +296,62 @@ async def test_tasks_whose_data_is_on_the_leader_are_named_and_not_waited_for() 
 
     cost = await cost_of_losing_leader(cast(Client, client), lambda name: strike)
     assert (("shop_db.1",), 0, None) == (cost.waiting, cost.replicas, cost.replaced_s)
+
+
+def _on_the_leader(mode=Mode.REPLICATED, **task):
+    """Return a cluster in which the leader n1 runs the only task of `shop_web`."""
+    web = service("shop_web", 1, mode)
+    web = evolve(web, task=evolve(web.task, **task))
+    view = with_stack(cluster_of("n1", "n2", "n3"), evolve(stack("shop"), services=(web,)))
+    return with_task(view, "shop_web", 1, "n1", TaskState.RUNNING)
+
+
+async def _cost_of_n1(view):
+    """Return the cost of killing n1. The wait must end within 20 changes."""
+    client = FakeClient(view)
+    client.answers = list(managers("n1", "n2", "n3", leader="n1"))
+    changes = itertools.count()
+
+    def change(now):
+        assert next(changes) < 20, "the wait does not end"
+        return running(now, silent="n1")
+
+    def strike() -> None:
+        client.answers = list(managers("n2", "n3", leader="n3", term=8))
+
+    client.on_change = change
+    return await cost_of_losing_leader(cast(Client, client), lambda name: strike)
+
+
+async def test_a_successor_that_has_completed_counts_as_a_replacement() -> None:
+    cost = await _cost_of_n1(_on_the_leader(Mode.REPLICATED_JOB, command=("finish",)))
+    assert (1, ()) == (cost.replicas, cost.not_replaced)
+    assert cost.replaced_s is not None
+
+
+@pytest.mark.parametrize("mode", [Mode.REPLICATED, Mode.REPLICATED_JOB])
+@pytest.mark.parametrize(
+    "task",
+    [
+        {"restart": RestartPolicy(condition=RestartCondition.NONE)},
+        {"constraints": (Constraint(key="node.id", comparison=Comparison.EQUAL, value="idn1"),)},
+    ],
+    ids=["runs-once", "fits-nowhere-else"],
+)
+async def test_a_task_that_nothing_replaces_is_named_and_not_waited_for(mode, task) -> None:
+    cost = await _cost_of_n1(_on_the_leader(mode, **task))
+    assert (0, None, ("shop_web.1",)) == (cost.replicas, cost.replaced_s, cost.not_replaced)
+
+
+async def test_a_task_that_completed_before_the_kill_replaces_nothing() -> None:
+    view = _on_the_leader(restart=RestartPolicy(condition=RestartCondition.NONE))
+    cost = await _cost_of_n1(with_task(view, "shop_web", 1, "n2", TaskState.COMPLETE))
+    assert ("shop_web.1",) == cost.not_replaced
+
+
+async def test_a_service_that_waits_for_its_node_is_still_waited_for() -> None:
+    with pytest.raises(AssertionError, match="the wait does not end"):
+        await _cost_of_n1(_on_the_leader(lost_after_s=30.0))
 
 
 async def test_a_leader_whose_loss_ends_the_quorum_is_not_waited_for() -> None:

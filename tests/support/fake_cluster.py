@@ -229,18 +229,20 @@ def with_task(
     return then(view, create, ReportTasks(node_id=NodeId(f"id{node}"), reports=(report,)))
 
 
-def running(view: View) -> View:
+def running(view: View, silent: str = "") -> View:
     """A second in the life of a cluster: the real controllers, and agents in a hurry.
 
-    Tasks whose command is `crash` or `finish` end as soon as they run.
+    Tasks whose command is `crash` or `finish` end as soon as they run. The node named `silent` has
+    not been heard for ten seconds.
     """
     view = evolve(view, clock_ms=view.clock_ms + 1_000)
-    liveness = Liveness(silent_ms=dict.fromkeys(view.nodes, 0), observing_ms=10_000)
+    silent_ms = {node.id: 10_000 * (node.name == silent) for node in view.nodes.values()}
+    liveness = Liveness(silent_ms=silent_ms, observing_ms=10_000)
     decision = decide(view, None, liveness, LivenessPolicy(), view.clock_ms)
     for command in decision.commands:
         view = view if _is_stale(view, command) else then(view, command)
     for task in list(view.tasks.values()):
-        if task.node_id is None or task.status.state.is_terminal:
+        if task.node_id is None or silent_ms.get(task.node_id) or task.status.state.is_terminal:
             continue
         state = TaskState.RUNNING
         if task.desired > DesiredState.RUNNING:

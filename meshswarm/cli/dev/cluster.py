@@ -11,10 +11,11 @@ from meshswarm.cli.cluster_status import leader_of
 from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.processes import Pulse
+from meshswarm.cli.dev.recovery import Recovery, recovery_of
 from meshswarm.client import Client
 from meshswarm.control.volumes import held_by
 from meshswarm.errors import MeshswarmError, Unavailable, WaitTimedOut
-from meshswarm.ids import NodeId, ServiceId, Term
+from meshswarm.ids import NodeId, Term
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task
 from meshswarm.model.volume import LostNode
@@ -29,8 +30,6 @@ COST_S = 60.0
 POLL_S = 0.03
 """The pause between two questions for the leader."""
 
-Slot = tuple[ServiceId, int]
-
 
 @frozen(kw_only=True)
 class Cost:
@@ -41,10 +40,13 @@ class Cost:
     term: Term
     leader_s: float
     replicas: int = field(default=0)
+    """The number of tasks that were replaced."""
     replaced_s: float | None = None
-    """None if no task had to be replaced."""
+    """None if no task was replaced."""
     waiting: tuple[str, ...] = ()
     """The tasks that wait for the lost node, because it has their volumes."""
+    not_replaced: tuple[str, ...] = ()
+    """The tasks that no other node takes, or that must run only once."""
 
 
 async def wait_until_up(client: Client, layout: Layout, tell: Callable[[str], None]) -> None:
@@ -110,7 +112,7 @@ async def cost_of_losing_leader(client: Client, aim: Callable[[str], Callable[[]
         raise Unavailable("there is no leader to kill", hint="meshswarm cluster status")
     view = await client.read()
     waiting = tasks_bound_to(view, old.id)
-    lost = slots_on(view, old.id) - {(task.service_id, task.slot) for task in waiting}
+    lost = recovery_of(view, set(_numbered_tasks(view, old.id)) - set(waiting))
     clock = asyncio.get_running_loop().time
     strike = aim(old.name)
     began = clock()
@@ -125,22 +127,22 @@ async def cost_of_losing_leader(client: Client, aim: Callable[[str], Callable[[]
         async with asyncio.timeout(COST_S):
             new = await _next_leader(client, old)
             leader_s = clock() - began
-            if lost:
-                await _replaced(client, lost, old.id)
-            replaced_s = clock() - began if lost else None
+            left_over = await _not_replaced(client, lost) if lost.left else ()
     except TimeoutError:
         raise WaitTimedOut(
             f"the cluster had not recovered from the loss of {old.name} after {COST_S:g} s",
             hint="meshswarm cluster status",
         ) from None
+    replicas = len(lost.left) - len(left_over)
     return Cost(
         lost=old.name,
         leader=new.name,
         term=new.term,
         leader_s=leader_s,
-        replicas=len(lost),
-        replaced_s=replaced_s,
-        waiting=tuple(sorted(_slot_name(task) for task in waiting)),
+        replicas=replicas,
+        replaced_s=clock() - began if replicas else None,
+        waiting=tuple(sorted(map(_slot_name, waiting))),
+        not_replaced=tuple(sorted(map(_slot_name, left_over))),
     )
 
 
@@ -152,11 +154,14 @@ async def _next_leader(client: Client, old: ManagerStatus) -> ManagerStatus:
         await asyncio.sleep(POLL_S)
 
 
-async def _replaced(client: Client, lost: frozenset[Slot], node_id: NodeId) -> None:
-    async with aclosing(client.watch(Table.TASKS)) as views:
+async def _not_replaced(client: Client, recovery: Recovery) -> tuple[Task, ...]:
+    """Wait until the recovery is over, and return the tasks that got no replacement."""
+    async with aclosing(client.watch()) as views:
         async for view in views:
-            if lost <= slots_running(view, without=node_id):
-                return
+            recovery = recovery.after(view)
+            if recovery.is_over(view):
+                break
+    return recovery.left
 
 
 def tasks_bound_to(view: View, node_id: NodeId) -> tuple[Task, ...]:
@@ -164,8 +169,7 @@ def tasks_bound_to(view: View, node_id: NodeId) -> tuple[Task, ...]:
 
     Their volumes are there.
     """
-    numbered = (task for task in view.tasks_on(node_id) if task.is_live and task.slot)
-    return tuple(task for task in numbered if _is_bound(view, task))
+    return tuple(task for task in _numbered_tasks(view, node_id) if _is_bound(view, task))
 
 
 def _is_bound(view: View, task: Task) -> bool:
@@ -180,15 +184,6 @@ def _slot_name(task: Task) -> str:
     return f"{task.service_name}.{task.slot}"
 
 
-def slots_on(view: View, node_id: NodeId) -> frozenset[Slot]:
-    """Return the numbered slots of this node's live tasks.
-
-    Global tasks have no other node to go to.
-    """
-    return frozenset((t.service_id, t.slot) for t in view.tasks_on(node_id) if t.is_live and t.slot)
-
-
-def slots_running(view: View, *, without: NodeId) -> frozenset[Slot]:
-    """Return the slots with running and healthy tasks on other nodes."""
-    tasks = (task for task in view.tasks.values() if task.node_id != without)
-    return frozenset((task.service_id, task.slot) for task in tasks if task.is_healthy)
+def _numbered_tasks(view: View, node_id: NodeId) -> list[Task]:
+    """Return the node's live tasks, except global ones: those have no other node to go to."""
+    return [task for task in view.tasks_on(node_id) if task.is_live and task.slot]

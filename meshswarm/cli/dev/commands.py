@@ -167,6 +167,7 @@ def _kill_leader(options: Options, layout: "Layout") -> None:
 
     from meshswarm.cli.dev import control
     from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
+    from meshswarm.cli.dev.live import program
     from meshswarm.cli.output import show_document
     from meshswarm.cli.rows import plain
 
@@ -185,6 +186,9 @@ def _kill_leader(options: Options, layout: "Layout") -> None:
             print(f"{replicas} replaced on other nodes after {seconds(cost.replaced_s)}")
         for name in cost.waiting:
             print(f"{name} waits for {cost.lost}, which has its volumes")
+        for name in cost.not_replaced:
+            service = name.rpartition(".")[0]
+            print(f"{name} is not replaced; `{program()} why {service}` says why")
     _say_how_back(cost.lost)
 
 

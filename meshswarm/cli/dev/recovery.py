@@ -1,0 +1,78 @@
+"""Follow the tasks of a killed node until each is replaced, or it is clear that it will not be."""
+
+from collections.abc import Iterable
+
+from attrs import frozen
+
+from meshswarm.control.restart import restart_of, stays_down
+from meshswarm.control.slots import Slot, slots_of
+from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class Recovery:
+    """The tasks of a killed node that have no replacement yet."""
+
+    ended_before: frozenset[TaskId]
+    """The tasks that had ended before the kill. They replace nothing."""
+    left: tuple[Task, ...]
+
+    def after(self, view: View) -> "Recovery":
+        """Return the recovery without the tasks whose successors run or have completed."""
+        slots = _slots(view, self.left)
+        left = (task for task in self.left if not self._is_replaced(task, slots))
+        return Recovery(ended_before=self.ended_before, left=tuple(left))
+
+    def is_over(self, view: View) -> bool:
+        """Return whether none of the remaining tasks can expect a replacement."""
+        slots = _slots(view, self.left)
+        return all(_stays_away(view, task, slots.get(_key(task))) for task in self.left)
+
+    def _is_replaced(self, lost: Task, slots: dict[tuple[ServiceId, int], Slot]) -> bool:
+        slot = slots.get(_key(lost))
+        return slot is not None and any(
+            task.is_healthy or task.status.state is TaskState.COMPLETE
+            for task in slot.tasks
+            if task.node_id != lost.node_id and task.id not in self.ended_before
+        )
+
+
+def recovery_of(view: View, lost: Iterable[Task]) -> Recovery:
+    """Begin to follow these tasks, one for each slot. `view` is from before the kill."""
+    ended = frozenset(task.id for task in view.tasks.values() if task.status.state.is_terminal)
+    return Recovery(ended_before=ended, left=tuple({_key(task): task for task in lost}.values()))
+
+
+def _stays_away(view: View, lost: Task, slot: Slot | None) -> bool:
+    """Return whether the slot gets no task on another node, as long as nobody changes anything."""
+    service = view.services.get(lost.service_id)
+    if service is None or slot is None or slot.is_left:
+        return True
+    if slot.live is None:
+        run = view.runs.get(service.id)
+        policy = restart_of(service, view.spec_of(slot.tasks[-1]).task)
+        is_run_over = run is not None and run.phase.is_over
+        return is_run_over or stays_down(slot, policy, service.revision) is not None
+    if slot.live.node_id != lost.node_id:
+        return slot.live.status.reason is Reason.NO_SUITABLE_NODE
+    # The leader leaves a task on its dead node if no other node takes it, or its service waits.
+    spec = view.spec_of(slot.live).task
+    node = view.nodes.get(lost.node_id) if lost.node_id else None
+    is_down = node is not None and node.state is NodeState.DOWN
+    return is_down and not spec.lost_after_s and spec.stop_after_s is None
+
+
+def _slots(view: View, tasks: Iterable[Task]) -> dict[tuple[ServiceId, int], Slot]:
+    """Return all slots of the services of these tasks."""
+    return {
+        (service_id, slot.number): slot
+        for service_id in {task.service_id for task in tasks}
+        for slot in slots_of(view.tasks_of(service_id))
+    }
+
+
+def _key(task: Task) -> tuple[ServiceId, int]:
+    return task.service_id, task.slot
