@@ -38,8 +38,8 @@ from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_steps
 
-DELTA_ROWS = 500
-"""How many rows a watcher gets in one chunk."""
+DELTA_ROWS = 200
+"""How many rows a watcher gets in one chunk. Encoding them takes one turn of the event loop."""
 
 BYTES_PER_TURN = 32 << 10
 """How many bytes of agents' commands are decoded in one turn of the event loop, in about 3 ms."""

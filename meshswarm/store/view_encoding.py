@@ -57,6 +57,9 @@ _Labels = Mapping[str, str]
 SLICE_BYTES = 64 << 10
 """A slice of an encoded view ends with the row that exceeds this size."""
 
+_ENCODED_AT_ONCE = 64
+"""How many rows are encoded in one step. A slice may hold hundreds of tasks."""
+
 _SORTED_AT_ONCE = 8_192
 """How many keys are sorted at a time. Sorting blocks all other threads, and a view may have
 millions of keys."""
@@ -72,16 +75,15 @@ _ARRAY = struct.Struct(">BI")
 def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[bytes]:
     """Yield the view in slices of canonical bytes: equal views give equal slices.
 
-    With `tables`, the slices contain these tables alone, and no client sessions. Each slice takes a
-    few milliseconds at most, so that other threads are not held up. The first slice has the
-    position of the view and the number of rows. Each other slice has rows of one table, sorted by
-    key.
+    With `tables`, the slices contain these tables alone, and no client sessions. The first slice
+    has the position of the view and the number of rows. Each other slice has rows of one table,
+    sorted by key.
     """
     return filter(None, view_steps(view, tables))
 
 
 def view_steps(view: View, tables: frozenset[Table] | None = None) -> Iterator[bytes]:
-    """Yield the slices of `view_slices`, and empty bytes after each part of a long sort.
+    """Yield the slices of `view_slices`, and empty bytes after each part of a sort or a slice.
 
     A caller on the event loop can pause at each of them.
     """
@@ -103,6 +105,8 @@ def view_steps(view: View, tables: frozenset[Table] | None = None) -> Iterator[b
             if size >= SLICE_BYTES:
                 yield _slice(number, rows)
                 rows, size = [], 0
+            elif not len(rows) % _ENCODED_AT_ONCE:
+                yield b""
         if rows:
             yield _slice(number, rows)
 
