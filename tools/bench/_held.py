@@ -117,9 +117,7 @@ class Watch:
         while True:
             time.sleep(SEEN_AFTER_S / 2)
             if time.monotonic() - self._began_at > SEEN_AFTER_S:
-                others = sys._current_frames()
-                del others[threading.get_ident()]
-                self._seen += filter(None, map(_stack_of, others.values()))
+                self._seen += _stacks_of_others()
 
     def _note_collection(self, phase: str, _: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
@@ -150,6 +148,17 @@ def _is_main_thread() -> bool:
 def _processor_times() -> tuple[float, float, float]:
     """Return the time of this process, the same by the kernel's ticks, and that of this thread."""
     return time.process_time(), time.clock_gettime(PROCESS_TICKS), time.thread_time()
+
+
+def _stacks_of_others() -> list[str]:
+    """Return what the other threads do.
+
+    No frame may outlive this call. It would keep its variables alive, such as all records of an
+    agent, and freeing them later would be a long turn that only the measurement causes.
+    """
+    others = sys._current_frames()
+    del others[threading.get_ident()]
+    return list(filter(None, map(_stack_of, others.values())))
 
 
 def _stack_of(innermost: FrameType) -> str:
