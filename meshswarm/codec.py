@@ -49,6 +49,27 @@ def _converter(lenient: bool) -> Cbor2Converter:
     return converter
 
 
+@cache
+def unstructurer(kind: Any) -> Callable[[Any], Any]:
+    """Return a function that does what `unstructure` does, for values of this type.
+
+    cattrs empties its own cache whenever it meets a new kind of collection, and generating the code
+    for a large class again would hold the event loop.
+    """
+    return _converter(False).get_unstructure_hook(kind)
+
+
+@cache
+def _structurer(kind: Any, lenient: bool) -> Callable[[Any, Any], Any]:
+    return _converter(lenient).get_structure_hook(kind)
+
+
+def _forget_generated() -> None:
+    """Drop the generated code, since it does not know a new hook."""
+    unstructurer.cache_clear()
+    _structurer.cache_clear()
+
+
 def _exactly(kind: type) -> Callable[[Any, Any], Any]:
     """Return the hook for a plain type, and for enumerations whose members have that type."""
 
@@ -71,6 +92,7 @@ def register_union(union: Any) -> None:
     members = {member.__name__: member for member in get_args(union)}
     for lenient in (False, True):
         _register(union, members, _converter(lenient))
+    _forget_generated()
 
 
 def _register(union: Any, members: dict[str, type], converter: Cbor2Converter) -> None:
@@ -117,6 +139,7 @@ def hook_for(
             lambda found: found == wanted, lambda plain, _: structure(plain)
         )
         converter.register_unstructure_hook_func(lambda found: found == wanted, unstructure)
+    _forget_generated()
 
 
 def make_ready(*kinds: type) -> None:
@@ -125,7 +148,7 @@ def make_ready(*kinds: type) -> None:
     Otherwise the first encoding of a value would do that, which takes up to 0.1 s.
     """
     for kind in kinds:
-        _converter(False).get_unstructure_hook(kind)
+        unstructurer(kind)
 
 
 def dumps(plain: object) -> bytes:
@@ -148,8 +171,7 @@ class Encoded(bytes):
 
 
 # These parts make the encodings that each single command needs. They take a quarter of the
-# library's
-# time with cold caches (RFC 8949 section 3).
+# library's time with cold caches (RFC 8949 section 3).
 
 WIDE = 0x1B
 """The first byte of a whole number of 8 bytes, which `struct` packs."""
@@ -305,18 +327,14 @@ def decode(data: bytes, as_type: type[T], *, lenient: bool = False) -> T:
 
 def unstructure(value: object, as_type: Any = None) -> Any:
     """Return `value` as plain values that CBOR can encode."""
-    return _converter(False).unstructure(value, unstructure_as=as_type)
-
-
-def unstructurer(kind: type) -> Callable[[Any], Any]:
-    """Return a function that does what `unstructure` does, but faster, for values of this class."""
-    return _converter(False).get_unstructure_hook(kind)
+    kind: Any = type(value) if as_type is None else as_type
+    return unstructurer(kind)(value)
 
 
 def structure(plain: object, as_type: Any, *, lenient: bool = False) -> Any:
     """Return the `as_type` that these plain values describe; raises `Undecodable`."""
     try:
-        return _converter(lenient).structure(plain, as_type)
+        return _structurer(as_type, lenient)(plain, as_type)
     except (
         cattrs.BaseValidationError,
         cattrs.errors.StructureHandlerNotFoundError,
