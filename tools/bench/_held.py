@@ -13,12 +13,14 @@ ms             how much of that time this process worked, in any thread. Other t
 sampled_ms     the same by the kernel's ticks, exact to one tick. A virtual machine may count a
                pause of its processor as time of the running thread, but does not tick meanwhile.
 own_ms         how long the loop's own thread worked
+queued_ms      how long that thread was ready to run, but the kernel gave it no processor
 collecting_ms  how long the garbage collector worked, in any thread
 what           the longest call
 seen           in which functions the threads were seen after the first 20 ms
 """
 
 import asyncio
+import ctypes
 import gc
 import json
 import math
@@ -62,11 +64,28 @@ TURN, CALL = "_run_once", "_run"
 """The methods of asyncio's loop and handles that are measured; asyncio has no hook for them."""
 
 
+class RunQueue:
+    """Reads how long the thread that creates it has waited for a processor."""
+
+    def __init__(self) -> None:
+        self._file = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
+        # Unlike `os.pread`, this keeps the interpreter, so the loop need not compete for it again.
+        self._pread = ctypes.PyDLL(None).pread
+        self._pread.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_long)
+        self._buffer = ctypes.create_string_buffer(128)
+
+    def waited_s(self) -> float:
+        """Return the sum of all waits."""
+        self._pread(self._file, self._buffer, len(self._buffer) - 1, 0)
+        return int(self._buffer.value.split()[1]) / 1e9
+
+
 class Watch:
     """Measures the turns of the event loop."""
 
     def __init__(self, notes: Path) -> None:
         self._notes = os.open(notes, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        self._queue = RunQueue()
         self._longest_s, self._what = 0.0, ""
         self._collecting_s = self._collects_at = 0.0
         self._began_at = math.inf
@@ -84,11 +103,11 @@ class Watch:
                 run_once(loop)
                 return
             self._longest_s = self._collecting_s = 0.0
-            before = _processor_times()
+            before = (*_processor_times(), self._queue.waited_s())
             run_once(loop)
             wall_s, self._began_at = time.monotonic() - self._began_at, math.inf
             if 1_000 * wall_s >= LEAST_MS:
-                self._note(wall_s, *map(sub, _processor_times(), before))
+                self._note(wall_s, *map(sub, (*_processor_times(), self._queue.waited_s()), before))
             self._seen.clear()
 
         def select(selector: selectors.DefaultSelector, timeout: float | None = None) -> Any:
@@ -126,12 +145,15 @@ class Watch:
             self._collecting_s += now - self._collects_at
         self._collects_at = now
 
-    def _note(self, wall_s: float, worked_s: float, sampled_s: float, own_s: float) -> None:
+    def _note(
+        self, wall_s: float, worked_s: float, sampled_s: float, own_s: float, queued_s: float
+    ) -> None:
         times_s = {
             "wall_ms": wall_s,
             "ms": min(wall_s, worked_s),
             "sampled_ms": min(wall_s, sampled_s),
             "own_ms": own_s,
+            "queued_ms": queued_s,
             "collecting_ms": self._collecting_s,
         }
         times = {name: round(1_000 * seconds, 1) for name, seconds in times_s.items()}

@@ -71,7 +71,7 @@ LOOK_S = 0.2
 AFTERMATH_S = 1.0
 """Turns within this time after a step count too, since other managers may lag."""
 
-NO_TURN = {"ms": 0.0, "wall_ms": 0.0, "collecting_ms": 0.0, "what": ""}
+NO_TURN = {"ms": 0.0, "wall_ms": 0.0, "queued_ms": 0.0, "collecting_ms": 0.0, "what": ""}
 
 STOP_S = 20.0
 
@@ -167,6 +167,7 @@ class Bench:
             held_ms=longest["ms"],
             sampled_ms=max((turn["sampled_ms"] for turn in turns), default=0.0),
             wall_ms=max((turn["wall_ms"] for turn in turns), default=0.0),
+            queued_ms=longest["queued_ms"],
             collecting_ms=longest["collecting_ms"],
             elections=await self._elections() - elections,
             held_by=longest["what"],
