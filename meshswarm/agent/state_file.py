@@ -6,6 +6,7 @@ and a damaged file is ignored.
 
 import logging
 import threading
+from collections.abc import Iterable
 from pathlib import Path
 
 from attrs import Factory, frozen
@@ -17,8 +18,15 @@ from meshswarm.errors import Corrupt
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.assignments import Assignment
+from meshswarm.thread_pace import unhurried
 
 log = logging.getLogger(__name__)
+
+AT_ONCE = 100
+"""This number of records is encoded without a pause."""
+
+SHARE = 0.5
+"""The part of the time in which more records are encoded."""
 
 
 @frozen(kw_only=True)
@@ -90,11 +98,12 @@ class MemoryFile:
         """Return the file's data, a `Memory`. Only what changed since the last call is encoded
         again."""
         kept: dict[TaskId, _Encoded] = {}
-        for task_id in sorted(records):
-            record = records[task_id]
-            if record.assignment is not None:
-                known = self._encoded.get(task_id)
-                kept[task_id] = _encoded(task_id, record.assignment, record.status, known)
+        for some in _in_steps(sorted(records)):
+            for task_id in some:
+                record = records[task_id]
+                if record.assignment is not None:
+                    known = self._encoded.get(task_id)
+                    kept[task_id] = _encoded(task_id, record.assignment, record.status, known)
         self._encoded = kept
         head = {"node_id": self._node_id, "cluster_id": self._cluster_id}
         parts = [codec.dumps(part) for pair in head.items() for part in pair]
@@ -103,6 +112,12 @@ class MemoryFile:
         parts += [codec.dumps("statuses"), codec.map_head(len(kept))]
         parts += [one.status_bytes for one in kept.values()]
         return b"".join([codec.map_head(4), *parts])
+
+
+def _in_steps(task_ids: list[TaskId]) -> Iterable[list[TaskId]]:
+    """Divide the ids into steps. If there are several, pause after each for other threads."""
+    steps = [task_ids[start : start + AT_ONCE] for start in range(0, len(task_ids), AT_ONCE)]
+    return unhurried(steps, SHARE) if len(steps) > 1 else steps
 
 
 def _encoded(

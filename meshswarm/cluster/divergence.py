@@ -19,13 +19,13 @@ from pathlib import Path
 from meshswarm import __version__, codec
 from meshswarm.cluster.divergence_note import must_not_run, write_note
 from meshswarm.cluster.driver import Driver
-from meshswarm.cluster.snapshot_files import unhurried
 from meshswarm.cluster.state_hash import Comparison, Fingerprint, Kind, Verdict, state_fingerprint
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.store.view import View
+from meshswarm.thread_pace import unhurried
 
 log = logging.getLogger("meshswarm.cluster")
 

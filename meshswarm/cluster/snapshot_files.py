@@ -17,12 +17,11 @@ import gc
 import hashlib
 import re
 import struct
-import time
 import zlib
 from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from attrs import frozen
 
@@ -33,8 +32,7 @@ from meshswarm.encryption.data_keys import NO_KEYS, DataKey, KeyRing
 from meshswarm.errors import Corrupt
 from meshswarm.ids import ClusterId, Index, Term
 from meshswarm.raft.types import SnapshotMeta
-
-T = TypeVar("T")
+from meshswarm.thread_pace import unhurried
 
 KEPT = 2
 """How many snapshots are kept: the newest, and an older one in case the newest is damaged, as long
@@ -50,9 +48,6 @@ MAX_FRAME_BYTES = 64 << 20
 WORTH_IT, STORED_AT_ONCE = 0.9, 15
 """If compression leaves more than `WORTH_IT` of a frame, the next `STORED_AT_ONCE` frames are
 stored uncompressed. Compressing encrypted secrets and archives takes time and saves nothing."""
-
-MAX_PAUSE_S = 1.0
-"""The longest pause between two slices. A slice seems long if the process was suspended."""
 
 SLICES_BETWEEN_FREEZES = 16
 """About 1 MiB of state, with a few thousand rows. The garbage collector needs some milliseconds for
@@ -343,20 +338,6 @@ def remove_unfinished(directory: Path, *, newest: Index) -> None:
     for name in list_snapshots(directory):
         if name.index > newest:
             (directory / str(name)).unlink()
-
-
-def unhurried(slices: Iterable[T], share: float) -> Iterator[T]:
-    """Yield the slices slowly, so that other threads of this process get the rest of its time.
-
-    Python runs one thread at a time. A thread that never waits takes its share of each turn of the
-    event loop.
-    """
-    began = time.perf_counter()
-    for part in slices:
-        yield part
-        worked = time.perf_counter() - began
-        time.sleep(min(MAX_PAUSE_S, worked * (1 / share - 1)))
-        began = time.perf_counter()
 
 
 def here_to_stay(slices: Iterable[bytes]) -> Iterator[bytes]:

@@ -25,7 +25,6 @@ from meshswarm.cluster.snapshot_files import (
     here_to_stay,
     read_slices,
     remove_parts,
-    unhurried,
 )
 from meshswarm.cluster.wire import SnapshotAnswer, SnapshotChunk, SnapshotState
 from meshswarm.codec import Undecodable
@@ -37,6 +36,7 @@ from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices
+from meshswarm.thread_pace import unhurried
 
 log = logging.getLogger("meshswarm.raft")
 

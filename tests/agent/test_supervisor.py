@@ -407,3 +407,13 @@ def test_what_is_written_is_the_memory_encoded_only_where_it_changed(tmp_path: P
         records[T1] = evolve(records[T1], status=TaskStatus(state=TaskState.RUNNING))
         records.pop(TaskId("t2"), None)
     assert {} == dict(codec.decode(file.encoded({}), Memory).statuses)
+
+
+@pytest.mark.parametrize(("count", "pauses"), [(100, 0), (250, 3)])
+def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, pauses) -> None:
+    slept: list[float] = []
+    monkeypatch.setattr("time.sleep", slept.append)
+    task_ids = [TaskId(f"t{number}") for number in range(count)]
+    records = {one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids}
+    data = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE).encoded(records)
+    assert (count, pauses) == (len(codec.decode(data, Memory).assignments), len(slept))

@@ -5,6 +5,7 @@ import select
 import signal
 import time
 from collections.abc import Collection, Iterable, Mapping
+from functools import cache
 from pathlib import Path
 
 from attrs import frozen
@@ -34,6 +35,7 @@ def mark_of(pid: int) -> Mark | None:
     return Mark(pid, int(fields[19])) if fields else None
 
 
+@cache
 def boot_id() -> str:
     """Return the id of the host's present boot."""
     return (PROC / "sys/kernel/random/boot_id").read_text().strip()

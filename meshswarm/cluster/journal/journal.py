@@ -34,13 +34,13 @@ from meshswarm.cluster.snapshot_files import (
     SnapshotName,
     Stored,
     prune_snapshots,
-    unhurried,
     write_snapshot,
 )
 from meshswarm.encryption.data_keys import NO_KEYS, DataKey, KeyRing
 from meshswarm.errors import Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId
 from meshswarm.raft.types import ConfState, Entry, SnapshotMeta
+from meshswarm.thread_pace import unhurried
 
 __all__ = ["Damage", "Journal", "JournalWrite", "Recovered"]
 
