@@ -31,7 +31,7 @@ from meshswarm.control.warnings import warnings_of
 from meshswarm.entry.services import goes_to_zero, is_routed
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.view import View
 
@@ -236,20 +236,29 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     said = f"its node is {node.state.value}: {node.message}"
     if waits := waits_there(view, task):
         return f"{said}; it goes on there when the node returns, because {waits}"
-    if spec.stop_after_s is not None:
-        return (
-            f"{said}; its agent stops it after {spec.stop_after_s:g} s without a manager, and it "
-            f"is replaced once that time and {spec.stop_grace_period_s:g} s of grace are over"
-        )
-    if spec.lost_after_s is not None:
-        return f"{said}; it is replaced after {spec.lost_after_s:g} s of silence"
-    if node.state is not NodeState.DOWN:
-        return said
+    is_stranded = node.state is NodeState.DOWN and task.slot > 0
     stays = f"{said}; it goes on there when the node returns"
-    if task.slot == 0:
-        return stays
-    against = why_nowhere(PassState(view, now_ms), spec, task.service_name)
-    return f"{stays}, because no other node takes it: {against}" if against else said
+    stops = f"{said}; its agent stops it after {spec.stop_after_s or 0:g} s without a manager"
+    if is_stranded and _runs_once(view, task):
+        fate = stays if spec.stop_after_s is None else stops
+        return f"{fate}; it is not replaced, because its restart condition is none"
+    against = why_nowhere(PassState(view, now_ms), spec, task.service_name) if is_stranded else ""
+    but = f", but no other node takes it at present: {against}" if against else ""
+    if spec.stop_after_s is not None:
+        grace = f"{spec.stop_grace_period_s:g} s of grace"
+        return f"{stops}, and it is replaced once that time and {grace} are over{but}"
+    if spec.lost_after_s is not None:
+        return f"{said}; it is replaced after {spec.lost_after_s:g} s of silence{but}"
+    if against:
+        return f"{stays}, because no other node takes it: {against}"
+    return stays if node.state is NodeState.DOWN and task.slot == 0 else said
+
+
+def _runs_once(view: View, task: Task) -> bool:
+    """Return whether the task's restart policy forbids a successor. A job gives such a task up."""
+    is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
+    service = view.services.get(task.service_id)
+    return is_once and service is not None and not service.spec.mode.is_job
 
 
 def _nothing_lives(view: View, service: Service, slot: Slot) -> tuple[Reason, str]:
@@ -316,7 +325,7 @@ def _keeps_its_node(view: View, task: Task) -> bool:
     """Return whether the task has a node and needs no other one."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
     is_stranded = task.slot > 0 and node is not None and node.state is NodeState.DOWN
-    return task.node_id is not None and not is_stranded
+    return task.node_id is not None and (not is_stranded or _runs_once(view, task))
 
 
 def _against(

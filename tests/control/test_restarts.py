@@ -224,3 +224,18 @@ def test_why_tells_a_restart_and_what_keeps_a_task_on_a_dead_node() -> None:
         "returns, because no other node takes it: no suitable node: 1 of 2 is down; 1 lacks "
         "node.hostname==host-n1"
     ) == _why(view([down, N[1]], [db], [task(db, 1, down)]), db)
+
+
+@pytest.mark.parametrize("wait", [{}, {"lost_after_s": 6.0}, {"stop_after_s": 20.0}])
+def test_why_promises_no_successor_to_a_task_that_runs_once(wait) -> None:
+    once = service("once", restart=RestartPolicy(condition=RestartCondition.NONE), **wait)
+    [slot] = why(view([DOWN, N[1]], [once], [task(once, 1, DOWN)]), once, NOW_MS).slots
+    assert slot.message.endswith("it is not replaced, because its restart condition is none")
+    assert {} == slot.refusals
+
+
+@pytest.mark.parametrize("wait", [{"lost_after_s": 6.0}, {"stop_after_s": 20.0}])
+def test_why_tells_that_a_task_that_waits_for_its_node_has_no_other(wait) -> None:
+    db = service("db", constraints=(ON_N1,), **wait)
+    said = _why(view([DOWN, N[1]], [db], [task(db, 1, DOWN)]), db)
+    assert ", but no other node takes it at present: no suitable node: " in said
