@@ -306,14 +306,17 @@ def _on_the_leader(mode=Mode.REPLICATED, **task):
     return with_task(view, "shop_web", 1, "n1", TaskState.RUNNING)
 
 
-async def _cost_of_n1(view):
-    """Return the cost of killing n1. The wait must end within 20 changes."""
+async def _cost_of_n1(view, changes=None):
+    """Return the cost of killing n1. The cluster rests after `changes`; there may be 20."""
     client = FakeClient(view)
     client.answers = list(managers("n1", "n2", "n3", leader="n1"))
-    changes = itertools.count()
+    numbers = itertools.count(1)
 
     def change(now):
-        assert next(changes) < 20, "the wait does not end"
+        number = next(numbers)
+        assert number <= 20, "the wait does not end"
+        if number == changes:
+            client.on_change = None
         return running(now, silent="n1")
 
     def strike() -> None:
@@ -352,6 +355,19 @@ async def test_a_task_that_completed_before_the_kill_replaces_nothing() -> None:
 async def test_a_service_that_waits_for_its_node_is_still_waited_for() -> None:
     with pytest.raises(AssertionError, match="the wait does not end"):
         await _cost_of_n1(_on_the_leader(lost_after_s=30.0))
+
+
+async def test_a_service_that_waits_for_minutes_is_not_waited_for() -> None:
+    cost = await _cost_of_n1(_on_the_leader(lost_after_s=600.0))
+    assert ("shop_web.1",) == cost.not_replaced
+
+
+async def test_the_wait_ends_when_the_time_of_the_service_is_over(monkeypatch) -> None:
+    monkeypatch.setattr("meshswarm.cli.dev.recovery.borne_ms", lambda spec, policy: 100)
+    monkeypatch.setattr("meshswarm.cli.dev.recovery.DECIDING_S", 0.0)
+    once = RestartPolicy(condition=RestartCondition.NONE)
+    cost = await _cost_of_n1(_on_the_leader(lost_after_s=1.0, restart=once), changes=3)
+    assert ("shop_web.1",) == cost.not_replaced
 
 
 async def test_a_leader_whose_loss_ends_the_quorum_is_not_waited_for() -> None:

@@ -1,8 +1,9 @@
 """Wait until a dev cluster is up, and measure what a failure costs, through a client."""
 
 import asyncio
+import math
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from attrs import field, frozen
 
@@ -46,7 +47,7 @@ class Cost:
     waiting: tuple[str, ...] = ()
     """The tasks that wait for the lost node, because it has their volumes."""
     not_replaced: tuple[str, ...] = ()
-    """The tasks that no other node takes, or that must run only once."""
+    """The tasks that no other node takes, that must run only once, or that wait long."""
 
 
 async def wait_until_up(client: Client, layout: Layout, tell: Callable[[str], None]) -> None:
@@ -127,20 +128,19 @@ async def cost_of_losing_leader(client: Client, aim: Callable[[str], Callable[[]
         async with asyncio.timeout(COST_S):
             new = await _next_leader(client, old)
             leader_s = clock() - began
-            left_over = await _not_replaced(client, lost) if lost.left else ()
+            left_over, replaced_at = await _follow(client, lost) if lost.left else ((), None)
     except TimeoutError:
         raise WaitTimedOut(
             f"the cluster had not recovered from the loss of {old.name} after {COST_S:g} s",
             hint="meshswarm cluster status",
         ) from None
-    replicas = len(lost.left) - len(left_over)
     return Cost(
         lost=old.name,
         leader=new.name,
         term=new.term,
         leader_s=leader_s,
-        replicas=replicas,
-        replaced_s=clock() - began if replicas else None,
+        replicas=len(lost.left) - len(left_over),
+        replaced_s=None if replaced_at is None else replaced_at - began,
         waiting=tuple(sorted(map(_slot_name, waiting))),
         not_replaced=tuple(sorted(map(_slot_name, left_over))),
     )
@@ -154,14 +154,22 @@ async def _next_leader(client: Client, old: ManagerStatus) -> ManagerStatus:
         await asyncio.sleep(POLL_S)
 
 
-async def _not_replaced(client: Client, recovery: Recovery) -> tuple[Task, ...]:
-    """Wait until the recovery is over, and return the tasks that got no replacement."""
-    async with aclosing(client.watch()) as views:
-        async for view in views:
-            recovery = recovery.after(view)
-            if recovery.is_over(view):
-                break
-    return recovery.left
+async def _follow(client: Client, recovery: Recovery) -> tuple[tuple[Task, ...], float | None]:
+    """Wait until the recovery is over. Return the tasks that got no replacement, and the loop's
+    time at the last replacement."""
+    clock = asyncio.get_running_loop().time
+    elected_at, replaced_at = clock(), None
+    with suppress(TimeoutError):  # the remaining tasks have had their time
+        async with asyncio.timeout(None) as limit, aclosing(client.watch()) as views:
+            async for view in views:
+                before, recovery = recovery, recovery.after(view)
+                if len(recovery.left) < len(before.left):
+                    replaced_at = clock()
+                over_at = elected_at + recovery.patience_s(view)
+                if over_at <= clock():
+                    break
+                limit.reschedule(over_at if math.isfinite(over_at) else None)
+    return recovery.left, replaced_at
 
 
 def tasks_bound_to(view: View, node_id: NodeId) -> tuple[Task, ...]:

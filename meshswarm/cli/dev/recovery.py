@@ -1,15 +1,24 @@
 """Follow the tasks of a killed node until each is replaced, or it is clear that it will not be."""
 
+import math
 from collections.abc import Iterable
 
 from attrs import frozen
 
+from meshswarm.control.liveness import LivenessPolicy
+from meshswarm.control.lost_tasks import borne_ms
 from meshswarm.control.restart import restart_of, stays_down
 from meshswarm.control.slots import Slot, slots_of
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.store.view import View
+
+LONGEST_WAIT_S = 45.0
+"""A task whose service waits longer than this for a silent node is not followed."""
+
+DECIDING_S = 2.0
+"""The time that the leader gets to replace a task once its service no longer waits."""
 
 
 @frozen(kw_only=True)
@@ -26,10 +35,13 @@ class Recovery:
         left = (task for task in self.left if not self._is_replaced(task, slots))
         return Recovery(ended_before=self.ended_before, left=tuple(left))
 
-    def is_over(self, view: View) -> bool:
-        """Return whether none of the remaining tasks can expect a replacement."""
+    def patience_s(self, view: View) -> float:
+        """Return until how many seconds after the election a remaining task may get a successor.
+
+        The result is infinite while a replacement is under way.
+        """
         slots = _slots(view, self.left)
-        return all(_stays_away(view, task, slots.get(_key(task))) for task in self.left)
+        return max((_patience_s(view, t, slots.get(_key(t))) for t in self.left), default=0.0)
 
     def _is_replaced(self, lost: Task, slots: dict[tuple[ServiceId, int], Slot]) -> bool:
         slot = slots.get(_key(lost))
@@ -46,23 +58,27 @@ def recovery_of(view: View, lost: Iterable[Task]) -> Recovery:
     return Recovery(ended_before=ended, left=tuple({_key(task): task for task in lost}.values()))
 
 
-def _stays_away(view: View, lost: Task, slot: Slot | None) -> bool:
-    """Return whether the slot gets no task on another node, as long as nobody changes anything."""
+def _patience_s(view: View, lost: Task, slot: Slot | None) -> float:
+    """Return `Recovery.patience_s` for one task."""
     service = view.services.get(lost.service_id)
     if service is None or slot is None or slot.is_left:
-        return True
+        return 0.0
     if slot.live is None:
         run = view.runs.get(service.id)
         policy = restart_of(service, view.spec_of(slot.tasks[-1]).task)
         is_run_over = run is not None and run.phase.is_over
-        return is_run_over or stays_down(slot, policy, service.revision) is not None
+        return 0.0 if is_run_over or stays_down(slot, policy, service.revision) else math.inf
     if slot.live.node_id != lost.node_id:
-        return slot.live.status.reason is Reason.NO_SUITABLE_NODE
+        return 0.0 if slot.live.status.reason is Reason.NO_SUITABLE_NODE else math.inf
+    node = view.nodes.get(lost.node_id) if lost.node_id else None
+    if node is None or node.state is not NodeState.DOWN:
+        return math.inf
     # The leader leaves a task on its dead node if no other node takes it, or its service waits.
     spec = view.spec_of(slot.live).task
-    node = view.nodes.get(lost.node_id) if lost.node_id else None
-    is_down = node is not None and node.state is NodeState.DOWN
-    return is_down and not spec.lost_after_s and spec.stop_after_s is None
+    if not spec.lost_after_s and spec.stop_after_s is None:
+        return 0.0
+    borne_s = borne_ms(spec, LivenessPolicy()) / 1_000
+    return borne_s + DECIDING_S if borne_s <= LONGEST_WAIT_S else 0.0
 
 
 def _slots(view: View, tasks: Iterable[Task]) -> dict[tuple[ServiceId, int], Slot]:
