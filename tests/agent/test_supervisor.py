@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -413,7 +414,8 @@ def test_what_is_written_is_the_memory_encoded_only_where_it_changed(tmp_path: P
 @pytest.mark.parametrize(("count", "pauses"), [(100, 0), (250, 3)])
 def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, pauses) -> None:
     slept: list[float] = []
-    monkeypatch.setattr("time.sleep", slept.append)
+    clock = SimpleNamespace(perf_counter=lambda: 0.0, sleep=slept.append)
+    monkeypatch.setattr("meshswarm.thread_pace.time", clock)
     task_ids = [TaskId(f"t{number}") for number in range(count)]
     records = {one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids}
     data = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE).encoded(records)
