@@ -26,7 +26,7 @@ AT_ONCE = 100
 """This number of records is encoded without a pause."""
 
 SHARE = 0.5
-"""The part of the time in which more records are encoded."""
+"""With more records, the thread works for this share of the time, and pauses for the rest."""
 
 
 @frozen(kw_only=True)

@@ -369,7 +369,7 @@ async def test_commands_that_hang_are_ended_and_hold_up_no_other(ground: DockerG
         for _ in range(2):
             async with asyncio.TaskGroup() as group:
                 hanging = [
-                    # A busy engine needs over a second to start them all.
+                    # A busy engine may need over a second to start them all.
                     group.create_task(runtime.execute(T1, ("sleep", "4711"), 5.0))
                     for _ in range(MAX_STREAMS)
                 ]

@@ -47,7 +47,7 @@ class Cost:
     waiting: tuple[str, ...] = ()
     """The tasks that wait for the lost node, because it has their volumes."""
     not_replaced: tuple[str, ...] = ()
-    """The tasks that no other node takes, that must run only once, or that wait long."""
+    """The tasks that fit on no other node, must run only once, or have a long `lost_after`."""
 
 
 async def wait_until_up(client: Client, layout: Layout, tell: Callable[[str], None]) -> None:

@@ -188,7 +188,7 @@ def _kill_leader(options: Options, layout: "Layout") -> None:
             print(f"{name} waits for {cost.lost}, which has its volumes")
         for name in cost.not_replaced:
             service = name.rpartition(".")[0]
-            print(f"{name} is not replaced; `{program()} why {service}` says why")
+            print(f"{name} has no replacement; `{program()} why {service}` says why")
     _say_how_back(cost.lost)
 
 

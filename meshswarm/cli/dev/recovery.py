@@ -36,9 +36,9 @@ class Recovery:
         return Recovery(ended_before=self.ended_before, left=tuple(left))
 
     def patience_s(self, view: View) -> float:
-        """Return until how many seconds after the election a remaining task may get a successor.
+        """Return how long to wait for further replacements, in seconds since the election.
 
-        The result is infinite while a replacement is under way.
+        The result is infinite until the node counts as down, and while a replacement is under way.
         """
         slots = _slots(view, self.left)
         return max((_patience_s(view, t, slots.get(_key(t))) for t in self.left), default=0.0)
