@@ -4,10 +4,12 @@ must run beside them has moved.
 They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
 """
 
+from collections.abc import Iterable
+
 from meshswarm.control.company import alone, is_left_behind, needed_by
 from meshswarm.control.drain import meets_constraints
 from meshswarm.control.pass_state import PassState
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task
 from meshswarm.store.commands import MoveTasks
 from meshswarm.store.view import Key, Table, View
@@ -21,10 +23,23 @@ def move_misfits(whatif: PassState, changed: frozenset[Key] | None) -> None:
     )
     ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
     rows = (view.tasks[task_id] for task_id in ids)
-    found = [row.id for row in rows if _may_leave(view, row) and not meets_constraints(view, row)]
-    if found:
+    if found := _misfits(view, rows):
         whatif.do(MoveTasks(task_ids=tuple(sorted(found))))
     _follow_company(whatif, changed)
+
+
+def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
+    """Return the tasks that may leave and whose node no longer meets their constraints."""
+    fits: dict[tuple[ServiceId, int, NodeId | None], bool] = {}
+    found: list[TaskId] = []
+    for task in tasks:
+        if _may_leave(view, task):
+            alike = task.service_id, task.revision, task.node_id
+            if alike not in fits:
+                fits[alike] = meets_constraints(view, task)
+            if not fits[alike]:
+                found.append(task.id)
+    return found
 
 
 def _follow_company(whatif: PassState, changed: frozenset[Key] | None) -> None:
