@@ -1,7 +1,9 @@
 """Tell an agent its assignments: the tasks of its node, each with the spec that it runs."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import chain, islice
+from typing import Any
 
 from attrs import evolve, frozen
 
@@ -10,11 +12,14 @@ from meshswarm.ids import Index, NodeId, TaskId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.view import Key, Table, View
+from meshswarm.store.view import Key, Table, View, task_order
 from meshswarm.store.volume_rows import kept_for
 
-PART = 100
-"""How many tasks one part of a change has. A part takes two milliseconds to make and encode."""
+PART = 50
+"""How many tasks one part of a change has. A part takes a millisecond to make and encode."""
+
+SORTED_AT_ONCE = 500
+"""How many tasks are sorted in the time of one part."""
 
 
 @frozen(kw_only=True)
@@ -86,34 +91,51 @@ class Told:
     def all_in_parts(self, view: View) -> Iterator[AssignmentChange]:
         """Yield all assignments in parts of at most `PART` tasks."""
         self._told.clear()
-        in_order = [task.id for task in view.tasks_on(self._node_id)]
-        yield from self._parts(view, in_order, full=True)
+        own = view.tasks_by_node.get(self._node_id, ())
+        yield from self._parts(view, own, lambda one: task_order(view.tasks[one]), full=True)
 
     def next_in_parts(self, view: View, keys: Iterable[Key] | None) -> Iterator[AssignmentChange]:
         """Yield the changes in a later view in parts. If nothing has changed, all are empty."""
+        concerned: Iterable[TaskId]
         if keys is None:
-            concerned = {*self._told, *view.tasks_by_node.get(self._node_id, ())}
+            own = view.tasks_by_node.get(self._node_id, ())
+            concerned = chain(self._told, (one for one in own if one not in self._told))
         else:
             concerned = {TaskId(key) for table, key in keys if table is Table.TASKS}
-        yield from self._parts(view, sorted(concerned), full=False)
+        yield from self._parts(view, concerned, None, full=False)
 
     def _parts(
-        self, view: View, task_ids: Sequence[TaskId], *, full: bool
+        self,
+        view: View,
+        task_ids: Iterable[TaskId],
+        order: Callable[[TaskId], Any] | None,
+        *,
+        full: bool,
     ) -> Iterator[AssignmentChange]:
-        for at in range(0, len(task_ids) or 1, PART):
-            upserts: list[Assignment] = []
-            removed: list[TaskId] = []
-            for task_id in task_ids[at : at + PART]:
-                task = view.tasks.get(task_id)
-                if task is not None and _is_of(self._node_id, task):
-                    if self._told.get(task_id) != _told_of(task):
-                        self._told[task_id] = _told_of(task)
-                        upserts.append(_assignment_of(view, task))
-                elif self._told.pop(task_id, None) is not None:
-                    removed.append(task_id)
-            yield AssignmentChange(
-                full=full, index=view.index, upserts=tuple(upserts), removed=tuple(removed)
-            )
+        """Yield the changes of these tasks in order, and empty parts while many are sorted."""
+        unread, runs = iter(task_ids), list[list[TaskId]]()
+        while run := sorted(islice(unread, SORTED_AT_ONCE), key=order):
+            runs.append(run)
+            if len(run) == SORTED_AT_ONCE:
+                yield AssignmentChange(full=full, index=view.index)
+        in_order = merge(*runs, key=order)
+        for _ in range(0, sum(map(len, runs)) or 1, PART):
+            yield self._part(view, islice(in_order, PART), full=full)
+
+    def _part(self, view: View, task_ids: Iterable[TaskId], *, full: bool) -> AssignmentChange:
+        upserts: list[Assignment] = []
+        removed: list[TaskId] = []
+        for task_id in task_ids:
+            task = view.tasks.get(task_id)
+            if task is not None and _is_of(self._node_id, task):
+                if self._told.get(task_id) != _told_of(task):
+                    self._told[task_id] = _told_of(task)
+                    upserts.append(_assignment_of(view, task))
+            elif self._told.pop(task_id, None) is not None:
+                removed.append(task_id)
+        return AssignmentChange(
+            full=full, index=view.index, upserts=tuple(upserts), removed=tuple(removed)
+        )
 
 
 def _joined(parts: Sequence[AssignmentChange]) -> AssignmentChange:
