@@ -16,6 +16,9 @@ from collections.abc import Callable
 EVERY_S = 0.1
 """The time between two runs that the clock starts."""
 
+HURRIED_S = 0.025
+"""The same while runs find many new objects."""
+
 LONG_S = 0.003
 """A run is long if it takes this much processor time."""
 
@@ -32,16 +35,21 @@ class CollectorPace:
         self._young_runs_s = 0.0
         """The time of all runs since the last full one. Their survivors are old now, so the next
         full run takes about this much longer than the last."""
+        self._last_run_s = 0.0
 
     async def run(self) -> None:
         """Time all runs and start some, until cancelled."""
         gc.callbacks.append(self.note)
         try:
             while True:
-                await asyncio.sleep(EVERY_S)
+                await asyncio.sleep(self.pause_s())
                 gc.collect(self.generation())
         finally:
             gc.callbacks.remove(self.note)
+
+    def pause_s(self) -> float:
+        """Return the time until the clock's next run."""
+        return HURRIED_S if self._last_run_s >= LONG_S / 3 else EVERY_S
 
     def generation(self) -> int:
         """Return the generation that the clock's next run inspects."""
@@ -52,7 +60,7 @@ class CollectorPace:
         if phase == "start":
             self._began_s = self._processor_time()
             return
-        took_s = self._processor_time() - self._began_s
+        self._last_run_s = took_s = self._processor_time() - self._began_s
         if took_s >= LONG_S:
             gc.freeze()
         is_settled = took_s >= LONG_S or about["generation"] == OLDEST

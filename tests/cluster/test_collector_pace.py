@@ -7,7 +7,7 @@ import weakref
 import pytest
 
 from meshswarm.cluster import collector_pace
-from meshswarm.cluster.collector_pace import LONG_S, MIDDLE, OLDEST, CollectorPace
+from meshswarm.cluster.collector_pace import EVERY_S, HURRIED_S, LONG_S, MIDDLE, OLDEST, CollectorPace
 
 
 class Runs:
@@ -50,6 +50,14 @@ def test_a_full_run_follows_before_many_objects_have_become_old(runs):
     assert runs.pace.generation() == OLDEST
     runs.take(OLDEST, 0.1 * LONG_S)
     assert runs.pace.generation() == MIDDLE
+
+
+def test_runs_come_sooner_while_they_find_many_objects(runs):
+    assert runs.pace.pause_s() == EVERY_S
+    runs.take(MIDDLE, LONG_S)
+    assert runs.pace.pause_s() == HURRIED_S
+    runs.take(MIDDLE, LONG_S / 10)
+    assert runs.pace.pause_s() == EVERY_S
 
 
 class Cycle:
