@@ -2,8 +2,8 @@
 
 The core decides everything (`raft`). The driver carries out each `Ready` in the order that
 `raft.ready` prescribes. All of it runs on the event loop and is never re-entered. Only large or
-slow writes, and the entries of a large cluster, go to threads, which report back to the loop. Ticks
-come from the same loop, so a node whose loop is stuck sends no heartbeats either.
+slow writes, and entries that may write many tasks, go to threads, which report back to the loop.
+Ticks come from the same loop, so a node whose loop is stuck sends no heartbeats either.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
-from meshswarm.cluster.apply_thread import ApplyThread
+from meshswarm.cluster.apply_thread import ApplyThread, is_heavy
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.collector_freeze import CollectorFreeze
 from meshswarm.cluster.delayed_sends import DelayedSends
@@ -221,8 +221,8 @@ class Driver:
             self.snapshots.supply(peer)
         if ready.soft_state is not None:
             self._note_role()
-        if self.core.leads and self._applies_here:  # last, because nobody waits for it
-            self._foresight.look(self.hub.view, ready.entries)
+        if self.core.leads and len(ready.entries) == 1 and self._applies_here(ready.entries):
+            self._foresight.look(self.hub.view, ready.entries)  # last, since nobody waits for it
 
     def _save(self, ready: Ready, token: int, arrived: Stored | None) -> None:
         """Write to the journal. The messages that wait for the write are sent when it is
@@ -365,14 +365,13 @@ class Driver:
 
     # --- apply --------------------------------------------------------------------------------
 
-    @property
-    def _applies_here(self) -> bool:
-        """Whether the next entries are applied on the event loop."""
+    def _applies_here(self, entries: Sequence[Entry]) -> bool:
+        """Return whether these entries, which come next, are applied on the event loop."""
         is_small = len(self.hub.view.tasks) <= self._settings.max_tasks_on_loop
-        return is_small and not self._thread.is_busy
+        return is_small and not self._thread.is_busy and not is_heavy(entries)
 
     def _apply(self, committed: Sequence[Entry]) -> None:
-        if self._applies_here:
+        if self._applies_here(committed):
             self._finish(committed, self._foresight.apply_all(self.hub.view, committed))
         else:
             self._thread.add(committed)
@@ -385,13 +384,15 @@ class Driver:
 
     def _finish(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
         """Answer the proposers of applied entries, and publish the last view."""
+        is_whole = True
         for entry, applied in zip(committed, results, strict=True):
             if self._waiting:
                 self._settle(entry, applied.outcome)
-            self.state_hash.note(applied.view, applied.outcome, applied.changed)
-            self._growth.note(len(applied.changed))
-        view = results[-1].view
-        self.hub.publish(view, frozenset[Key]().union(*(one.changed for one in results)))
+            self.state_hash.note(applied.view, applied.outcome, applied.changed, applied.omitted)
+            self._growth.note(len(applied.changed) + applied.omitted)
+            is_whole &= not applied.omitted
+        view, changed = results[-1].view, (one.changed for one in results)
+        self.hub.publish(view, frozenset[Key]().union(*changed) if is_whole else None)
         self.core.applied(view.index)
         if any(entry.kind is EntryKind.CONF_CHANGE for entry in committed):
             self.hub.wake(Table.MEMBERS)  # who is a manager also depends on Raft's membership

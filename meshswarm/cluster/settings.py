@@ -37,7 +37,7 @@ class ClusterSettings:
     """Disk space that the journal reserves when it opens, so that commits need not extend files."""
     max_pending_proposals: int = 10_000
     """How many proposals may wait for their commit. Further ones are refused."""
-    max_tasks_on_loop: int = 2_000
+    max_tasks_on_loop: int = 300
     """With more tasks than this, entries are applied in a thread. One entry may write them all."""
 
     state_window: int = 1_024

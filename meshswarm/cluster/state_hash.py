@@ -79,6 +79,11 @@ def state_fingerprint(
     return Fingerprint(Kind.STATE, view.index, digest.digest())
 
 
+def sampled_keys(changed: Collection[Key]) -> list[Key]:
+    """Return the keys of the rows that are compared if an entry is sampled."""
+    return nsmallest(SAMPLED_ROWS, changed, key=_order)
+
+
 class RollingHash:
     """Follows the applied entries of one manager, and reports when a comparison is due.
 
@@ -102,11 +107,16 @@ class RollingHash:
         self._is_whole = view.index % self._window == 0
         self._next_ms = self._after(view.clock_ms)
 
-    def note(self, view: View, outcome: Outcome, changed: Collection[Key]) -> None:
-        """Add the outcome of the entry that led to `view`."""
+    def note(
+        self, view: View, outcome: Outcome, changed: Collection[Key], omitted: int = 0
+    ) -> None:
+        """Add the outcome of the entry that led to `view`.
+
+        `changed` may lack `omitted` keys, but none of the `sampled_keys`.
+        """
         index = view.index
         refused = outcome.refusal is not None
-        self._noted += _pack(index, view.term, view.clock_ms, len(changed), refused)
+        self._noted += _pack(index, view.term, view.clock_ms, len(changed) + omitted, refused)
         if not index % SAMPLED_EVERY:
             self._sample(view, outcome, changed)
         if not index % self._window:
@@ -127,7 +137,7 @@ class RollingHash:
             outcome, parts=outcome.parts[:SAMPLED_ROWS], effects=outcome.effects[:SAMPLED_ROWS]
         )
         self._noted += codec.encode(some)
-        for table, key in nsmallest(SAMPLED_ROWS, changed, key=_order):
+        for table, key in sampled_keys(changed):
             self._noted += codec.encode([table.value, key, row_of(view, table, key)])
 
     def _end_window(self, index: Index) -> None:

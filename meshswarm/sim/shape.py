@@ -41,7 +41,7 @@ class Shape:
     max_inflight: int = 16
     max_uncommitted_bytes: int = 64 << 20
     max_pending_reads: int = 10_000
-    max_tasks_on_loop: int = 2_000
+    max_tasks_on_loop: int = 300
     skew_ms: int = 0
     """The largest error of a wall clock."""
     drift_ms: int = 0
