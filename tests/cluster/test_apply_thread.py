@@ -1,4 +1,4 @@
-"""Entries that may write many tasks are applied in a thread, and the event loop goes on meanwhile."""
+"""Entries that may write many tasks are applied in a thread, and the event loop goes on."""
 
 import asyncio
 import threading

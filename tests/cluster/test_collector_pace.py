@@ -7,7 +7,14 @@ import weakref
 import pytest
 
 from meshswarm.cluster import collector_pace
-from meshswarm.cluster.collector_pace import EVERY_S, HURRIED_S, LONG_S, MIDDLE, OLDEST, CollectorPace
+from meshswarm.cluster.collector_pace import (
+    EVERY_S,
+    HURRIED_S,
+    LONG_S,
+    MIDDLE,
+    OLDEST,
+    CollectorPace,
+)
 
 
 class Runs:
