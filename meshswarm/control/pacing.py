@@ -19,12 +19,12 @@ UNHEARD_MS = 5_000
 """Tasks that were assigned longer ago do not count: their node is dead, or will soon be found
 dead."""
 
-MAX_LIGHT = 300
-"""How many rows a pass may look at on the event loop: about 10 ms of work."""
+MAX_LIGHT = 100
+"""How many rows a pass may look at on the event loop: about 4 ms of work."""
 
-MAX_WEIGHED = 5_000
+MAX_WEIGHED = 2_000
 """How many tasks a cluster may have for passes on the event loop. To place a single task, a pass
-may have to weigh all others, and this many take about 10 ms."""
+may have to weigh all others, and this many take about 4 ms."""
 
 
 def is_light(view: View, dirty: frozenset[Key] | None) -> bool:
