@@ -3,7 +3,7 @@
 A run takes up to a microsecond for each object that it inspects. Two rules limit their number:
 
 - Python starts a run when the number of objects has grown. While new tasks replace old ones it does
-  not grow, and young objects pile up. So a clock starts runs, too.
+  not grow, and young objects pile up. So a clock starts runs, too, and more often after a long one.
 - The objects that survive a long run are excluded from later runs. They are still freed when nobody
   refers to them, unless they are part of a cycle.
 """
@@ -16,8 +16,8 @@ from collections.abc import Callable
 EVERY_S = 0.1
 """The time between two runs that the clock starts."""
 
-HURRIED_S = 0.025
-"""The same while runs find many new objects."""
+HURRIED_S, HURRIED_RUNS = 0.005, 1_000
+"""The same after a long run, and for how many runs. The rows of a large entry then take several."""
 
 LONG_S = 0.003
 """A run is long if it takes this much processor time."""
@@ -35,7 +35,7 @@ class CollectorPace:
         self._young_runs_s = 0.0
         """The time of all runs since the last full one. Their survivors are old now, so the next
         full run takes about this much longer than the last."""
-        self._last_run_s = 0.0
+        self._hurried_runs = 0
 
     async def run(self) -> None:
         """Time all runs and start some, until cancelled."""
@@ -49,7 +49,7 @@ class CollectorPace:
 
     def pause_s(self) -> float:
         """Return the time until the clock's next run."""
-        return HURRIED_S if self._last_run_s >= LONG_S / 3 else EVERY_S
+        return HURRIED_S if self._hurried_runs else EVERY_S
 
     def generation(self) -> int:
         """Return the generation that the clock's next run inspects."""
@@ -60,7 +60,8 @@ class CollectorPace:
         if phase == "start":
             self._began_s = self._processor_time()
             return
-        self._last_run_s = took_s = self._processor_time() - self._began_s
+        took_s = self._processor_time() - self._began_s
+        self._hurried_runs = HURRIED_RUNS if took_s >= LONG_S else max(0, self._hurried_runs - 1)
         if took_s >= LONG_S:
             gc.freeze()
         is_settled = took_s >= LONG_S or about["generation"] == OLDEST

@@ -9,6 +9,7 @@ import pytest
 from meshswarm.cluster import collector_pace
 from meshswarm.cluster.collector_pace import (
     EVERY_S,
+    HURRIED_RUNS,
     HURRIED_S,
     LONG_S,
     MIDDLE,
@@ -59,11 +60,12 @@ def test_a_full_run_follows_before_many_objects_have_become_old(runs):
     assert runs.pace.generation() == MIDDLE
 
 
-def test_runs_come_sooner_while_they_find_many_objects(runs):
+def test_runs_come_sooner_for_a_while_after_a_long_one(runs):
     assert runs.pace.pause_s() == EVERY_S
     runs.take(MIDDLE, LONG_S)
-    assert runs.pace.pause_s() == HURRIED_S
-    runs.take(MIDDLE, LONG_S / 10)
+    for _ in range(HURRIED_RUNS):
+        assert runs.pace.pause_s() == HURRIED_S
+        runs.take(MIDDLE, LONG_S / 10)
     assert runs.pace.pause_s() == EVERY_S
 
 
