@@ -60,7 +60,7 @@ SLICE_BYTES = 64 << 10
 _ENCODED_AT_ONCE = 64
 """How many rows are encoded in one step. A slice may hold hundreds of tasks."""
 
-_SORTED_AT_ONCE = 8_192
+_SORTED_AT_ONCE = 2_048
 """How many keys are sorted at a time. Sorting blocks all other threads, and a view may have
 millions of keys."""
 
