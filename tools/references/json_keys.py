@@ -45,6 +45,7 @@ from tools.references import (
     access_keys,
     alert_keys,
     autoscale_keys,
+    dev_keys,
     disk_keys,
     entry_keys,
     image_keys,
@@ -457,7 +458,7 @@ SECTIONS = (
         },
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
-    *(Section(*one) for one in pool_keys.SECTIONS),
+    *(Section(*one) for of in (pool_keys, dev_keys) for one in of.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `deploy --detach` and `service rm`",

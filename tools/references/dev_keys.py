@@ -1,0 +1,17 @@
+"""The meanings of the JSON keys of `dev kill leader`."""
+
+from meshswarm.cli.dev.cluster import Cost
+from tools.references.source import fields_of
+
+COST = {
+    "lost": "Name of the leader that was killed",
+    "leader": "Name of the new leader",
+    "term": "Term of the new leader",
+    "leader_s": "Seconds from the kill until it led",
+    "replicas": "Number of replicas that were replaced on other nodes",
+    "replaced_s": "Seconds from the kill until the last of them ran",
+    "waiting": "Replicas that wait for the lost node, because it has their volumes",
+    "not_replaced": "Replicas that fit nowhere else, run only once, or have a long `lost_after`",
+}
+
+SECTIONS = (("Loss of the leader", "`dev kill leader`", fields_of(Cost), COST),)
