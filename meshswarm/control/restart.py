@@ -115,7 +115,8 @@ def stays_down(slot: Slot, policy: RestartPolicy, current_revision: int) -> str 
         return None
     limit = min(policy.max_attempts, ATTEMPTS_KEPT - 1)
     if limit and _count_failures(slot, latest, policy) > limit:
-        return f"it {end_of(latest)}, and was restarted {limit} times, its limit"
+        times = "once" if limit == 1 else f"{limit} times"
+        return f"it {end_of(latest)}, and was restarted {times}, its limit"
     return None
 
 

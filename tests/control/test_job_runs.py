@@ -92,7 +92,7 @@ def test_a_slot_that_used_up_its_attempts_fails_and_the_others_go_on_to_their_en
     assert (RunPhase.FAILED, RunReason.TASKS_FAILED, 1, 1) == _run(after)
     (run,) = after.runs.values()
     assert run.message == (
-        "1 of 2 slots failed: job.1: it failed (exit code 3), and was restarted 1 times, its limit"
+        "1 of 2 slots failed: job.1: it failed (exit code 3), and was restarted once, its limit"
     )
     assert run.ended_at_ms == NOW_MS
 
