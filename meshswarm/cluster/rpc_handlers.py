@@ -38,7 +38,7 @@ from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_steps
 
-DELTA_ROWS = 200
+DELTA_ROWS = 100
 """How many rows a watcher gets in one chunk. Encoding them takes one turn of the event loop."""
 
 BYTES_PER_TURN = 32 << 10

@@ -138,7 +138,9 @@ class RollingHash:
         )
         self._noted += codec.encode(some)
         for table, key in sampled_keys(changed):
-            self._noted += codec.encode([table.value, key, row_of(view, table, key)])
+            # Not as one list, whose items would not use the code that `codec` keeps for a class.
+            items = map(codec.encode, (table.value, key, row_of(view, table, key)))
+            self._noted += b"".join((codec.array_head(3), *items))
 
     def _end_window(self, index: Index) -> None:
         if self._is_whole:
