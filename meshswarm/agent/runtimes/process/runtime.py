@@ -45,9 +45,13 @@ from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
 
-PARALLEL = 4
+PARALLEL = 3
 """How many calls run in threads at once. More would not start processes faster, and threads compete
 with the event loop for the interpreter."""
+
+PREPARE_S = 1.0
+"""After this time the next task is prepared beside a slow one. Preparing hardly ever waits, so
+several threads at it would only take the processors from the event loop."""
 
 TOGETHER = 50
 """How many ended processes, or directories, one call looks at."""
@@ -86,6 +90,7 @@ class ProcessRuntime:
         )
         self._logs = LogTender(root, log_bytes)
         self._calls = Calls("process", PARALLEL, spare=PARALLEL)
+        self._preparing = Calls("process directories", 1, spare=PARALLEL, stuck_s=PREPARE_S)
         self._pidfds: dict[TaskId, int] = {}
         self._ended: dict[TaskId, None] = {}
         """Tasks whose keepers have ended, before their end is noted."""
@@ -135,7 +140,7 @@ class ProcessRuntime:
 
     async def prepare(self, assignment: Assignment) -> Held:
         """Check that the task can run here, and create its directory."""
-        held = await self._calls.finish(self._host.prepare, assignment)
+        held = await self._preparing.finish(self._host.prepare, assignment)
         return self.board.look(assignment.task.id) or self.board.put(held)
 
     async def start(self, task_id: TaskId) -> Held:
