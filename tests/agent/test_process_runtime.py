@@ -14,7 +14,7 @@ import pytest
 
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import MAX_LINE, Runtime, RuntimeFailure
-from meshswarm.agent.runtimes.process import cgroup, fork_client
+from meshswarm.agent.runtimes.process import cgroup, fork_client, launch_spec
 from meshswarm.agent.runtimes.process.exit_records import exit_of
 from meshswarm.agent.runtimes.process.fork_client import DESCRIPTORS
 from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, kill_all, root_of
@@ -93,6 +93,23 @@ async def test_the_processor_time_of_ended_children_counts(ground: ProcessGround
         pid = await started(runtime, f"{child}; exec sleep 60")
         await _until(lambda: _proc(pid, "comm") == "sleep\n")
         assert (await runtime.stats(T1)).cpu_ns >= 80_000_000
+
+
+async def test_a_user_that_takes_long_to_look_up_does_not_hold_up_other_tasks(ground, monkeypatch):
+    asked, answered = threading.Event(), threading.Event()
+
+    def user_of(wanted):
+        if wanted.user == "slow":
+            asked.set()
+            assert answered.wait(PATIENCE_S)
+
+    monkeypatch.setattr(launch_spec, "user_of", user_of)
+    async with ground.running() as runtime, asyncio.TaskGroup() as group:
+        slow = group.create_task(runtime.prepare(assignment("t2", runs=spec(user="slow"))))
+        await _until(asked.is_set)
+        assert (await runtime.prepare(assignment())).task_id == T1
+        assert not slow.done()
+        answered.set()
 
 
 async def test_the_process_id_is_the_commands_own(ground: ProcessGround) -> None:
