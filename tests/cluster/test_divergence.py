@@ -81,6 +81,10 @@ def test_every_window_has_a_fingerprint_and_every_minute_a_state() -> None:
     assert list(range(60, 3 * WINDOW + 1, 60)) == states
 
 
+def test_a_windows_fingerprint_is_that_of_earlier_commits() -> None:
+    assert _told(HISTORY)[0][0].digest.hex() == "f11c84c89274ac60b0d2cb20746397e5"
+
+
 @given(st.integers(0, 3 * WINDOW))
 def test_whoever_starts_anywhere_tells_the_same_from_the_next_window_on(start: int) -> None:
     windows, states = _told(HISTORY)
