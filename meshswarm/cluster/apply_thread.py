@@ -38,7 +38,7 @@ def is_heavy(entries: Sequence[Entry]) -> bool:
     """
     if sum(len(entry.data) for entry in entries) <= LIGHT_BYTES:
         return False
-    return not _is_request(max(entries, key=lambda entry: len(entry.data)))
+    return sum(len(entry.data) for entry in entries if not _is_request(entry)) > LIGHT_BYTES
 
 
 def _is_request(entry: Entry) -> bool:

@@ -117,6 +117,8 @@ def test_many_decisions_and_reports_are_heavy_but_requests_of_clients_are_not():
     assert is_heavy([small] * 5)
     assert is_heavy([entry_of(LIGHT_BYTES)])
     assert not is_heavy([small, entry_of(LIGHT_BYTES, asked)])
+    assert not is_heavy([small, *[entry_of(200, asked)] * 30])
+    assert is_heavy([*[small] * 5, entry_of(LIGHT_BYTES, asked)])
     assert is_heavy([Entry(Index(1), Term(1), b"\xff" * 2 * LIGHT_BYTES)])
 
 
