@@ -95,7 +95,7 @@ async def test_the_processor_time_of_ended_children_counts(ground: ProcessGround
         assert (await runtime.stats(T1)).cpu_ns >= 80_000_000
 
 
-async def test_a_user_that_takes_long_to_look_up_does_not_hold_up_other_tasks(ground, monkeypatch):
+async def test_users_that_take_long_to_look_up_do_not_hold_up_other_tasks(ground, monkeypatch):
     asked, answered = threading.Event(), threading.Event()
 
     def user_of(wanted):
@@ -105,10 +105,11 @@ async def test_a_user_that_takes_long_to_look_up_does_not_hold_up_other_tasks(gr
 
     monkeypatch.setattr(launch_spec, "user_of", user_of)
     async with ground.running() as runtime, asyncio.TaskGroup() as group:
-        slow = group.create_task(runtime.prepare(assignment("t2", runs=spec(user="slow"))))
+        wanted = [assignment(f"slow{number}", runs=spec(user="slow")) for number in range(12)]
+        slow = [group.create_task(runtime.prepare(one)) for one in wanted]
         await _until(asked.is_set)
         assert (await runtime.prepare(assignment())).task_id == T1
-        assert not slow.done()
+        assert not any(one.done() for one in slow)
         answered.set()
 
 

@@ -49,10 +49,6 @@ PARALLEL = 3
 """How many calls run in threads at once. More would not start processes faster, and threads compete
 with the event loop for the interpreter."""
 
-PREPARE_S = 1.0
-"""After this time the next task is prepared beside a slow one. Preparing hardly ever waits, so
-several threads at it would only take the processors from the event loop."""
-
 TOGETHER = 50
 """How many ended processes, or directories, one call looks at."""
 
@@ -90,7 +86,9 @@ class ProcessRuntime:
         )
         self._logs = LogTender(root, log_bytes)
         self._calls = Calls("process", PARALLEL, spare=PARALLEL)
-        self._preparing = Calls("process directories", 1, spare=PARALLEL, stuck_s=PREPARE_S)
+        self._preparing = Calls("process directories", 1, spare=PARALLEL)
+        """For tasks whose preparation waits for nothing. More threads would only take the
+        processors from the event loop."""
         self._pidfds: dict[TaskId, int] = {}
         self._ended: dict[TaskId, None] = {}
         """Tasks whose keepers have ended, before their end is noted."""
@@ -123,7 +121,7 @@ class ProcessRuntime:
     async def refresh(self) -> None:
         """Adopt the tasks that have directories. Those that are watched already stay as they
         are."""
-        # Otherwise each of the threads that prepare the first tasks would generate this code.
+        # Otherwise several threads might generate this code at once, for the first tasks.
         await self._calls.run(codec.make_ready, Record)
         there = await self._calls.run(host_calls.task_ids, self._root)
         new = [task_id for task_id in there if task_id not in self._pidfds]
@@ -140,7 +138,8 @@ class ProcessRuntime:
 
     async def prepare(self, assignment: Assignment) -> Held:
         """Check that the task can run here, and create its directory."""
-        held = await self._preparing.finish(self._host.prepare, assignment)
+        calls = self._calls if assignment.spec.user else self._preparing  # look-ups may be slow
+        held = await calls.finish(self._host.prepare, assignment)
         return self.board.look(assignment.task.id) or self.board.put(held)
 
     async def start(self, task_id: TaskId) -> Held:
