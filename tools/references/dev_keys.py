@@ -9,9 +9,9 @@ COST = {
     "term": "Term of the new leader",
     "leader_s": "Seconds from the kill until it led",
     "replicas": "Number of replicas that were replaced on other nodes",
-    "replaced_s": "Seconds from the kill until the last of them ran",
-    "waiting": "Replicas that wait for the lost node, because it has their volumes",
-    "not_replaced": "Replicas that fit nowhere else, run only once, or have a long `lost_after`",
+    "replaced_s": "Seconds from the kill until the last of them ran; null if there are none",
+    "waiting": "Names of replicas that wait for the lost node, because it has their volumes",
+    "not_replaced": "Names of replicas that fit nowhere, run once, or have a long `lost_after`",
 }
 
 SECTIONS = (("Loss of the leader", "`dev kill leader`", fields_of(Cost), COST),)
