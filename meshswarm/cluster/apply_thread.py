@@ -102,8 +102,9 @@ class ApplyThread:
 def _apply_all(view: View, entries: Sequence[Entry]) -> list[Applied]:
     """Return the effect of each entry, without the keys that the event loop does not need.
 
-    Of many keys, it needs only their number and a sample. Searching or freeing them all there would
-    hold it. They are freed one by one, because no other thread runs while a whole set is freed.
+    If an entry changed more than `MAX_TOLD` rows, the loop gets only their number and the keys for
+    the fingerprint. The other keys are freed here, one by one: no other thread runs while a whole
+    set is freed.
     """
     results = EarlyApply().apply_all(view, entries)
     for at in range(len(results)):

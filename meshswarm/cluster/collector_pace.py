@@ -16,8 +16,11 @@ from collections.abc import Callable
 EVERY_S = 0.1
 """The time between two runs that the clock starts."""
 
-HURRIED_S, HURRIED_RUNS = 0.005, 1_000
-"""The same after a long run, and for how many runs. The rows of a large entry then take several."""
+HURRIED_S = 0.005
+"""The time between two runs after a long one. Several short runs then share a large entry."""
+
+HURRIED_RUNS = 1_000
+"""After this many short runs in a row, the clock returns to `EVERY_S`."""
 
 LONG_S = 0.003
 """A run is long if it takes this much processor time."""

@@ -87,8 +87,8 @@ class ProcessRuntime:
         self._logs = LogTender(root, log_bytes)
         self._calls = Calls("process", PARALLEL, spare=PARALLEL)
         self._preparing = Calls("process directories", 1, spare=PARALLEL)
-        """For tasks whose preparation waits for nothing. More threads would only take the
-        processors from the event loop."""
+        """Prepares the tasks that need no look-up of a user. That work hardly waits, so more
+        threads would only take the processors from the event loop."""
         self._pidfds: dict[TaskId, int] = {}
         self._ended: dict[TaskId, None] = {}
         """Tasks whose keepers have ended, before their end is noted."""
