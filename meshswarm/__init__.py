@@ -3,4 +3,4 @@
 ARCHITECTURE.md beside this file is the map of the packages, with their invariants.
 """
 
-__version__ = "0.3.0"
+__version__ = "0.4.0.dev0"

@@ -31,14 +31,18 @@ from meshswarm.store.commands import (
     RegisterNode,
     ReportTasks,
 )
-from meshswarm.store.news import release_0_2, release_0_3
+from meshswarm.store.news import release_0_2, release_0_3, release_0_4
 from meshswarm.store.news.news import News
 from meshswarm.store.view import Table, View
 
 Version = tuple[int, int]
 """Major and minor number of a release. Only these can change the content of the log."""
 
-RELEASES: Mapping[Version, News] = {(0, 2): release_0_2.NEWS, (0, 3): release_0_3.NEWS}
+RELEASES: Mapping[Version, News] = {
+    (0, 2): release_0_2.NEWS,
+    (0, 3): release_0_3.NEWS,
+    (0, 4): release_0_4.NEWS,
+}
 
 RELEASE = max(RELEASES)
 """This release."""
@@ -64,7 +68,7 @@ class KnownTables:
     """The tables that a client may request, while some managers may run an earlier release."""
 
     def __init__(self) -> None:
-        self._releases = [(0, 1), *sorted(RELEASES)]
+        self._releases = [(0, 1), *sorted(one for one, news in RELEASES.items() if news.tables)]
 
     def asked(self, tables: Iterable[Table]) -> dict[str, list[str]]:
         """Return the request for these tables, limited to tables that the managers know. Without

@@ -6,9 +6,16 @@ with a snapshot and the log behind it. That release itself computed the digest o
 - 0.1: a stack with a rollout, a job that ran and one on a schedule, configs and secrets with older
   contents in use.
 - 0.2, which is encrypted: members, join tokens, a limited client, a stack, configs, a secret.
+- 0.3: an autoscaled service, a secret, alert receivers, a pool, credentials, a registry login, a
+  scheduled backup of a volume, and services and networks that were posted by Docker's API.
+
+`released/0.3.backup` is what `cluster backup` of that release wrote for the same cluster.
 """
 
+import asyncio
 import hashlib
+import json
+import shutil
 import tarfile
 from pathlib import Path
 
@@ -17,6 +24,7 @@ import pytest
 from meshswarm import codec
 from meshswarm.agent.state_file import MemoryFile
 from meshswarm.agent.state_keys import StateKeys
+from meshswarm.cli.main import main
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.membership import Membership
@@ -29,19 +37,26 @@ from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.raft.types import EntryKind
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.versions import RELEASE, RELEASES
-from meshswarm.store.view_encoding import encode_view
+from meshswarm.store.view_encoding import encode_view, view_slices
 
 STATES = {
     "0.1": (119, "3c8c690466d13fbe020f6e7b2c18c205"),
     "0.2": (154, "b3b7effe98d408c61c66ba4aefe69180"),
+    "0.3": (110, "08b42563aeccc1e5fe5e3b3a09787f4d"),
 }
 """By release: the last log entry, and the digest of the state that it leads to."""
 
 SERVICES = {
     "0.1": ["shop_db", "shop_migrate", "shop_nightly-1", "shop_web"],
     "0.2": ["shop_db", "shop_web"],
+    "0.3": ["shop_db", "shop_web"],
 }
 """By release: the services of the tasks that the agent has saved."""
+
+BACKUP = Path(__file__).parent / "released" / "0.3.backup"
+
+BACKUP_STATE = (108, "f25e8e9c109ecaa9d4f6f57b01fcab06")
+"""The last log entry in the backup, and the fingerprint that release 0.3 printed for it."""
 
 
 def test_data_of_each_earlier_release_is_kept():
@@ -123,3 +138,36 @@ def test_an_agent_remembers_the_tasks_of_every_release(release, tmp_path):
     records = memory.load()
     names = sorted({record.assignment.task.service_name for record in records.values()})
     assert names == SERVICES[release]
+
+
+@pytest.fixture
+def backup(monkeypatch, tmp_path):
+    monkeypatch.setenv("MESHSWARM_BACKUP_PASSPHRASE", "the passphrase of a test")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    return str(BACKUP)
+
+
+def test_a_backup_of_an_earlier_release_is_verified(backup, capsys):
+    assert main(["cluster", "backup", "--verify", backup, "-o", "json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert (shown["index"], shown["fingerprint"]) == BACKUP_STATE
+    assert [shown[kind] for kind in ("stacks", "services", "jobs", "secrets")] == [2, 5, 1, 1]
+
+
+async def test_a_backup_of_an_earlier_release_is_restored_whole(backup, tmp_path):
+    data = tmp_path / "data"
+    place = ["--config", str(tmp_path / "node.toml"), "--data-dir", str(data)]
+    node = ["--name", "new", "--address", "127.0.0.1:1", "--runtime", "process", "--no-start"]
+    assert await asyncio.to_thread(main, ["cluster", "restore", backup, *place, *node]) == 0
+    pair = keys.load(Path(shutil.copy(tmp_path / "node.key", data)))
+    new = Peer(name="new", role=PeerRole.MANAGER, public_key=pair.public, address="127.0.0.1:1")
+    restored = _recovered(data, new)
+    view = _applied(restored)
+    await restored.journal.close()
+    digest = hashlib.blake2b(b"".join(view_slices(restored.view)), digest_size=16).hexdigest()
+    assert (restored.view.index, digest) == BACKUP_STATE
+    assert sorted(node.name for node in view.nodes.values()) == ["old-n1"]
+    assert view.services == restored.view.services
+    encryption = SecretEncryption(pair, lambda: (new,), lambda: view, None, None, lambda: False)
+    assert encryption.opened(view.secrets["token"]) == b"new"

@@ -17,7 +17,7 @@ from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 
 pytestmark = pytest.mark.slow
 
-COMMITS = {"0.1.0": "66a6157", "0.2.0.dev0": "69b382f"}
+COMMITS = {"0.1.0": "66a6157", "0.2.0.dev0": "69b382f", "0.3.0.dev0": "1ccc3a87"}
 
 ROOT = Path(__file__).parents[2]
 
