@@ -142,15 +142,6 @@ def hook_for(
     _forget_generated()
 
 
-def make_ready(*kinds: type) -> None:
-    """Generate the code that encodes these classes, from any thread.
-
-    Otherwise the first encoding of a value would do that, which takes up to 0.1 s.
-    """
-    for kind in kinds:
-        unstructurer(kind)
-
-
 def dumps(plain: object) -> bytes:
     """Return plain values (numbers, strings, bytes, lists, maps) as canonical CBOR."""
     return cbor2.dumps(plain, canonical=True)

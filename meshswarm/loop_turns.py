@@ -3,12 +3,6 @@
 import asyncio
 from collections import deque
 
-TURN_S = 0.01
-"""The time that one part of a node may take in each turn of the event loop."""
-
-BRIEF_S = 0.001
-"""Work that takes less time is not counted, because counting it costs a call in the next turn."""
-
 
 class Turns:
     """Limit the work in each turn of the loop, by making further coroutines wait for the next turn.
@@ -52,26 +46,3 @@ class Turns:
             asyncio.get_running_loop().call_soon(self._pass_on)
         else:
             self._is_counting = False
-
-
-class Allowance:
-    """The time that one part of a node may take in each turn, over all its calls in that turn.
-
-    Each socket with messages and each completed write may bring it more work.
-    """
-
-    def __init__(self, most_s: float = TURN_S) -> None:
-        self._most_s = most_s
-        self.left_s = most_s
-        """The time that is left in this turn."""
-
-    def spend(self, lasted_s: float) -> None:
-        """Subtract time from what is left in this turn. The next turn starts with the full time."""
-        if lasted_s < BRIEF_S:
-            return
-        if self.left_s == self._most_s:
-            asyncio.get_running_loop().call_soon(self._begin_anew)
-        self.left_s -= lasted_s
-
-    def _begin_anew(self) -> None:
-        self.left_s = self._most_s

@@ -14,12 +14,6 @@ import attrs
 T = TypeVar("T")
 
 
-class WeaklyReferable:
-    """A base class that allows weak references to the values that `maker` makes."""
-
-    __slots__ = ("__weakref__",)
-
-
 def maker(cls: type[T]) -> Callable[..., T]:
     """Return a function that makes a `cls` from the values of all its attributes, by position.
 

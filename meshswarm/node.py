@@ -23,7 +23,6 @@ from meshswarm.cluster.autoscale.autoscaler import Autoscaler
 from meshswarm.cluster.autoscale.sources import sources_of
 from meshswarm.cluster.certificates.keeper import CertificateKeeper
 from meshswarm.cluster.client_needs import NEEDS
-from meshswarm.cluster.collector_pace import CollectorPace
 from meshswarm.cluster.data_protection import wrapping_for
 from meshswarm.cluster.journal.check import LIVE
 from meshswarm.cluster.locked_manager import LockedManager
@@ -64,18 +63,19 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-GC_THRESHOLD = (5_000, 0, 0)
-"""The thresholds of the garbage collector.
+GC_THRESHOLD = (10_000, 10, 100)
+"""The thresholds of the garbage collector, whose runs stop every thread.
 
-After this many new objects it checks the young ones. It checks the older ones as early as it may,
-so that few of them pile up: see `CollectorPace`.
+It inspects the young objects after 10,000 new ones, and their survivors after 100,000. Only after
+ten million does it inspect all objects, because that takes long with a large state. Rows contain no
+cycles, so they are freed without it.
 """
 
 SWITCH_S = 0.0002
 """The time that a thread may hold the interpreter while another thread waits.
 
 The journal's thread needs the interpreter for moments, several times in each commit. With Python's
-default of 5 ms a busy event loop delayed commits.
+default of 5 ms, a busy event loop would make it wait that long each time.
 """
 
 ANNOUNCE_S = 2.0
@@ -180,7 +180,6 @@ async def _serve(
                     ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
                     ("agent", agent),
                     ("role", roles),
-                    ("garbage", CollectorPace()),
                     ("leaving", LeaveRequests(data_dir.path, agent.leave)),
                 )
                 if part is not None

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from meshswarm.loop_turns import Allowance, Turns
+from meshswarm.loop_turns import Turns
 from tests.support.patience import PATIENCE_S
 
 
@@ -45,12 +45,3 @@ async def test_who_gave_up_takes_nobody_s_turn() -> None:
     assert [0, 3] == order
     async with asyncio.timeout(PATIENCE_S):
         await turns.next()
-
-
-async def test_an_allowance_is_for_one_turn_of_the_loop() -> None:
-    allowance = Allowance(5.0)
-    for left_s in (3.0, 1.0, -1.0):
-        allowance.spend(2.0)
-        assert left_s == allowance.left_s
-    await asyncio.sleep(0)
-    assert 5.0 == allowance.left_s

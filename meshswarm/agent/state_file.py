@@ -104,8 +104,6 @@ class MemoryFile:
                 if record.assignment is not None:
                     known = self._encoded.get(task_id)
                     kept[task_id] = _encoded(task_id, record.assignment, record.status, known)
-        while self._encoded:  # freeing thousands of removed tasks at once would stop all threads
-            self._encoded.popitem()
         self._encoded = kept
         head = {"node_id": self._node_id, "cluster_id": self._cluster_id}
         parts = [codec.dumps(part) for pair in head.items() for part in pair]

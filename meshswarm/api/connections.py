@@ -12,7 +12,6 @@ from typing import Any
 
 import h11
 import uvicorn
-from starlette.concurrency import run_in_threadpool
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
@@ -40,11 +39,6 @@ IDLE_S = 75
 
 HEAD_S = 10.0
 """The time that a caller has to send the head of a request."""
-
-
-def load_streaming() -> None:
-    """Load the modules that starlette imports for its first stream. Call this in a thread."""
-    asyncio.run(run_in_threadpool(int))
 
 
 class Connection(H11Protocol):

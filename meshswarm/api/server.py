@@ -58,7 +58,6 @@ class HttpServer:
         """Return the part that speaks HTTP. The first call loads and starts it."""
         if self._connections is None:
             module = await asyncio.to_thread(importlib.import_module, "meshswarm.api.connections")
-            await asyncio.to_thread(module.load_streaming)
             if self._connections is None:
                 self._connections = module.Connections(self._backend)
                 self._parts.create_task(self._connections.run(), name="http connections")

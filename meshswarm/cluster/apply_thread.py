@@ -9,43 +9,16 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from attrs import evolve
-
-from meshswarm.cluster.change_feed import MAX_TOLD, ChangeFeed
+from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.early_apply import EarlyApply
-from meshswarm.cluster.state_hash import sampled_keys
-from meshswarm.codec import Undecodable
 from meshswarm.raft.types import Entry
 from meshswarm.store.apply import Applied
-from meshswarm.store.log_entry import LogEntry
-from meshswarm.store.view import View
 
 BYTES_AT_ONCE = 32 << 10
 """Entries are handed to the thread together until they have this size."""
 
-LIGHT_BYTES = 4 << 10
-"""Decisions and reports of up to this size write about 200 tasks at most."""
-
 Finish = Callable[[Sequence[Entry], Sequence[Applied]], None]
 """Takes entries with their results, and publishes the last view."""
-
-
-def is_heavy(entries: Sequence[Entry]) -> bool:
-    """Return whether these entries have many decisions or reports about tasks.
-
-    Clients' requests do not count. They write far fewer rows for their size, and in a thread they
-    would take longer.
-    """
-    if sum(len(entry.data) for entry in entries) <= LIGHT_BYTES:
-        return False
-    return sum(len(entry.data) for entry in entries if not _is_request(entry)) > LIGHT_BYTES
-
-
-def _is_request(entry: Entry) -> bool:
-    try:
-        return LogEntry.decoded(entry.data).request is not None
-    except Undecodable:  # applying it will refuse it
-        return False
 
 
 class ApplyThread:
@@ -92,26 +65,8 @@ class ApplyThread:
             if size >= BYTES_AT_ONCE:
                 break
         loop = asyncio.get_running_loop()
-        results = await loop.run_in_executor(thread, _apply_all, view, some)
+        results = await loop.run_in_executor(thread, EarlyApply().apply_all, view, some)
         if self._hub.view is view:  # else a snapshot came meanwhile
             for _ in some:
                 self._entries.popleft()
             self._finish(some, results)
-
-
-def _apply_all(view: View, entries: Sequence[Entry]) -> list[Applied]:
-    """Return the effect of each entry, without the keys that the event loop does not need.
-
-    If an entry changed more than `MAX_TOLD` rows, the loop gets only their number and the keys for
-    the fingerprint. The other keys are freed here, one by one: no other thread runs while a whole
-    set is freed.
-    """
-    results = EarlyApply().apply_all(view, entries)
-    for at in range(len(results)):
-        if len(results[at].changed) > MAX_TOLD:
-            keys = [key for key in results[at].changed]  # noqa: C416 -- `list` takes one long step
-            kept = frozenset(sampled_keys(keys))
-            results[at] = evolve(results[at], changed=kept, omitted=len(keys) - len(kept))
-            while keys:
-                keys.pop()
-    return results

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from operator import itemgetter
 
-from meshswarm.cluster.old_views import OldViews
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.loop_turns import Turns
 from meshswarm.store.view import Key, Table, View
@@ -76,7 +75,6 @@ class ChangeFeed:
         self.view = view
         self.turns = Turns()
         """Schedules the watchers' work."""
-        self.old_views = OldViews()
         self._watches: dict[Watch, None] = {}
         self._by_node: dict[NodeId, dict[Watch, None]] = {}
 
@@ -112,7 +110,6 @@ class ChangeFeed:
     def publish(self, view: View, changed: frozenset[Key] | None) -> None:
         """Make `view` the newest one, and wake the watchers of changed tables."""
         before, self.view = self.view, view
-        self.old_views.note(before, len(before.tasks) if changed is None else len(changed))
         if changed is not None and not changed:
             return
         if changed is not None and len(changed) > MAX_TOLD:

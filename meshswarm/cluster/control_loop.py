@@ -105,13 +105,7 @@ class ControlLoop:
             with self._driver.hub.watching(DECISIVE) as watch:
                 await self._reign(watch)
             log.info("the control loop stops")
-            await self._drop_cache()
-
-    async def _drop_cache(self) -> None:
-        """Drop the results of earlier passes, which would keep old tasks in memory."""
-        kept, self._kept = self._kept, Kept()
-        if not is_light(self._driver.hub.view, None):
-            await asyncio.to_thread(kept.resting.forget)
+            self._kept = Kept()  # the cache would keep old tasks in memory
 
     async def _reign(self, watch: Watch) -> None:
         """Decide and propose while this node leads."""
@@ -166,7 +160,7 @@ class ControlLoop:
         liveness = self._heard.liveness(now, self._led_since)
         began = asyncio.get_running_loop().time()
         arguments = view, dirty, liveness, self._policy, now_ms, self._kept
-        if is_light(view, dirty):
+        if is_light(view):
             decision = self._decide(*arguments)
         else:
             decision = await asyncio.to_thread(self._decide, *arguments)
@@ -210,7 +204,7 @@ class ControlLoop:
         """Move a few tasks to better nodes from time to time, if the cluster is calm."""
         clock_ms = round(1_000 * asyncio.get_running_loop().time())
         arguments = view, self._proposals.log_time_ms(), clock_ms
-        if is_light(view, None):
+        if is_light(view):
             moved = self._rounds.next(*arguments)
         else:
             moved = await asyncio.to_thread(self._rounds.next, *arguments)

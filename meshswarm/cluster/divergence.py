@@ -87,7 +87,6 @@ class Divergence:
             yield part
 
     def _note_due(self, view: View) -> None:
-        self._driver.hub.old_views.note(view)  # the feed may skip this view for a newer one
         self._views.append(view)
         self._due.set()
 

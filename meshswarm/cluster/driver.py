@@ -12,9 +12,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
-from meshswarm.cluster.apply_thread import ApplyThread, is_heavy
+from meshswarm.cluster.apply_thread import ApplyThread
 from meshswarm.cluster.change_feed import ChangeFeed
-from meshswarm.cluster.collector_freeze import CollectorFreeze
 from meshswarm.cluster.delayed_sends import DelayedSends
 from meshswarm.cluster.early_apply import EarlyApply
 from meshswarm.cluster.journal.journal import Journal, JournalWrite
@@ -28,7 +27,6 @@ from meshswarm.cluster.snapshot_sending import Call
 from meshswarm.cluster.state_hash import RollingHash
 from meshswarm.errors import NO_QUORUM, Denied, OutcomeUnknown, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, Term
-from meshswarm.loop_turns import Allowance
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.ready import Ready
@@ -46,6 +44,9 @@ NOT_CONFIRMED = "no majority of the managers confirmed the read in time"
 
 GIVEN_UP_AT_ONCE = 500
 """How many of the oldest waiting proposals or reads a tick checks, so that no turn takes long."""
+
+TURN_S = 0.02
+"""After this time, the driver leaves Raft's remaining work to the next turn of the event loop."""
 
 
 class Driver:
@@ -85,7 +86,6 @@ class Driver:
         self._notices = DelayedSends(self._catch_up, self._loop)
         self._has_input = False
         self._is_turn_ending = False
-        self._allowance = Allowance()
         self.snapshots = Snapshots(
             core,
             hub,
@@ -101,7 +101,6 @@ class Driver:
         self._losses = LossNotes(journal)
         self._foresight = EarlyApply()
         self._thread = ApplyThread(hub, self._finish_for_thread)
-        self._growth = CollectorFreeze()
         self._applied: list[tuple[Index, asyncio.Future[None]]] = []
         self._role_listeners: list[Callable[[], None]] = []
 
@@ -193,13 +192,12 @@ class Driver:
 
         A restarted node may have to apply a hundred thousand entries, and must answer meanwhile.
         """
-        began = self._now()
+        deadline = self._now() + TURN_S
         while self.core.has_ready():
-            if self._now() - began >= self._allowance.left_s:
+            self._carry_out(self.core.ready())
+            if self._now() >= deadline:
                 self.end_turn_soon()
                 break
-            self._carry_out(self.core.ready())
-        self._allowance.spend(self._now() - began)
         if self.core.leads:
             self._notices.look(self.core.news)
         self._losses.look(is_recovering=self.core.is_recovering)
@@ -221,7 +219,7 @@ class Driver:
             self.snapshots.supply(peer)
         if ready.soft_state is not None:
             self._note_role()
-        if self.core.leads and len(ready.entries) == 1 and self._applies_here(ready.entries):
+        if self.core.leads and len(ready.entries) == 1 and self._applies_here():
             self._foresight.look(self.hub.view, ready.entries)  # last, since nobody waits for it
 
     def _save(self, ready: Ready, token: int, arrived: Stored | None) -> None:
@@ -365,13 +363,13 @@ class Driver:
 
     # --- apply --------------------------------------------------------------------------------
 
-    def _applies_here(self, entries: Sequence[Entry]) -> bool:
-        """Return whether these entries, which come next, are applied on the event loop."""
+    def _applies_here(self) -> bool:
+        """Return whether the next entries are applied on the event loop."""
         is_small = len(self.hub.view.tasks) <= self._settings.max_tasks_on_loop
-        return is_small and not self._thread.is_busy and not is_heavy(entries)
+        return is_small and not self._thread.is_busy
 
     def _apply(self, committed: Sequence[Entry]) -> None:
-        if self._applies_here(committed):
+        if self._applies_here():
             self._finish(committed, self._foresight.apply_all(self.hub.view, committed))
         else:
             self._thread.add(committed)
@@ -384,15 +382,12 @@ class Driver:
 
     def _finish(self, committed: Sequence[Entry], results: Sequence[Applied]) -> None:
         """Answer the proposers of applied entries, and publish the last view."""
-        is_whole = True
         for entry, applied in zip(committed, results, strict=True):
             if self._waiting:
                 self._settle(entry, applied.outcome)
-            self.state_hash.note(applied.view, applied.outcome, applied.changed, applied.omitted)
-            self._growth.note(len(applied.changed) + applied.omitted)
-            is_whole &= not applied.omitted
+            self.state_hash.note(applied.view, applied.outcome, applied.changed)
         view, changed = results[-1].view, (one.changed for one in results)
-        self.hub.publish(view, frozenset[Key]().union(*changed) if is_whole else None)
+        self.hub.publish(view, frozenset[Key]().union(*changed))
         self.core.applied(view.index)
         if any(entry.kind is EntryKind.CONF_CHANGE for entry in committed):
             self.hub.wake(Table.MEMBERS)  # who is a manager also depends on Raft's membership
@@ -434,18 +429,11 @@ class Driver:
         """Process a leader's snapshot. `stored` and `view` are its file and state, or None if the
         core does not want the snapshot."""
         self._arrived = (stored, view) if stored is not None and view is not None else None
-        self._carefully(self._take_snapshot, message)
+        self._carefully(self.core.step, message)
         self._pump()
         if self._arrived is not None:  # the core needs the snapshot no more
             self.snapshots.discard(self._arrived[0])
             self._arrived = None
-
-    def _take_snapshot(self, message: InstallSnapshot) -> None:
-        """Carry out the core's answer even if this turn has no time left: the next turn would lack
-        the snapshot's state."""
-        self.core.step(message)
-        if self.core.has_ready():
-            self._carry_out(self.core.ready())
 
     def _install(self, snapshot: Snapshot) -> Stored:
         """Replace this manager's older state by the leader's."""

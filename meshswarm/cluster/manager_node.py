@@ -49,13 +49,9 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.service import Service
-from meshswarm.model.task import Task
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import Message
-from meshswarm.store.assignments import Assignment
-from meshswarm.store.feed import Delta
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
@@ -324,9 +320,6 @@ class ManagerNode:
         try:
             async with asyncio.TaskGroup() as parts:
                 parts.create_task(self.driver.run(), name="raft")
-                parts.create_task(self.driver.hub.old_views.run(), name="old views")
-                ready = asyncio.to_thread(codec.make_ready, Delta, Assignment, Service, Task)
-                parts.create_task(ready, name="codec")
                 parts.create_task(self._seek_leader(), name="first election")
                 parts.create_task(self._awake.run(), name="awake")
                 parts.create_task(self.sessions.run(), name="sessions")

@@ -36,7 +36,7 @@ from meshswarm.store.node_commands import AnnounceRestart, RecordNodeEvent
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.transfer_commands import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
-from meshswarm.store.view_encoding import framed, view_steps
+from meshswarm.store.view_encoding import framed, view_slices
 
 DELTA_ROWS = 100
 """How many rows a watcher gets in one chunk. Encoding them takes one turn of the event loop."""
@@ -281,9 +281,9 @@ class RpcHandlers:
             return
         last: list[Key] = []
         for share in shares_of(view, keys, tables, DELTA_ROWS):
-            if share and last:
+            if last:
                 yield _delta(view, last, tables, is_whole=False)
-            last = share or last
+            last = share
             await self._turns.next()
         if last:
             yield _delta(view, last, tables, is_whole=True)
@@ -295,9 +295,8 @@ class RpcHandlers:
         Large tables take seconds, and a leader has other work meanwhile.
         """
         await self._turns.next()
-        for part in view_steps(view, tables):
-            if part:
-                yield framed(part)
+        for part in view_slices(view, tables):
+            yield framed(part)
             await self._turns.next()
 
     async def _tell_applied(self, request: Request) -> Reply:

@@ -343,10 +343,9 @@ def remove_unfinished(directory: Path, *, newest: Index) -> None:
 def here_to_stay(slices: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the slices, and exclude the objects made from them from garbage collection.
 
-    The garbage collector inspects new objects again and again, and stops every thread meanwhile:
-    for 0.6 s with 200,000 rows. That was more than half of the time of reading them. Rows contain
-    no cycles, so they are freed without the collector. Real garbage among them then stays in
-    memory, but that is a few kilobytes.
+    The garbage collector would inspect the new rows repeatedly, which takes longer than reading
+    them and stops every thread. Rows contain no cycles, so they are freed without the collector.
+    Real garbage among them then stays in memory, but that is a few kilobytes.
     """
     for number, part in enumerate(slices):
         if number % SLICES_BETWEEN_FREEZES == 0:

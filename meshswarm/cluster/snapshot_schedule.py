@@ -17,7 +17,7 @@ from meshswarm.ids import ClusterId, Index, NodeId
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot
 from meshswarm.store.view import View
-from meshswarm.store.view_encoding import view_steps
+from meshswarm.store.view_encoding import view_slices
 
 log = logging.getLogger("meshswarm.raft")
 
@@ -120,7 +120,7 @@ class Snapshots:
 
     def _counted(self, view: View) -> Iterator[bytes]:
         size = 0
-        for part in view_steps(view):
+        for part in view_slices(view):
             size += len(part)
             yield part
         self._state_bytes = size

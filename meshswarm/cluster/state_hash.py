@@ -27,7 +27,7 @@ from meshswarm.ids import Index, NodeId
 from meshswarm.store.feed import row_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, View
-from meshswarm.store.view_encoding import view_steps
+from meshswarm.store.view_encoding import view_slices
 
 SAMPLED_EVERY = 64
 """The rows of every 64th entry are compared, not those of all entries: to encode a row costs more
@@ -74,14 +74,9 @@ def state_fingerprint(
     `paced` passes on the encoded parts, and may pause between them.
     """
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-    for part in paced(view_steps(view)):
+    for part in paced(view_slices(view)):
         digest.update(part)
     return Fingerprint(Kind.STATE, view.index, digest.digest())
-
-
-def sampled_keys(changed: Collection[Key]) -> list[Key]:
-    """Return the keys of the rows that are compared if an entry is sampled."""
-    return nsmallest(SAMPLED_ROWS, changed, key=_order)
 
 
 class RollingHash:
@@ -107,16 +102,11 @@ class RollingHash:
         self._is_whole = view.index % self._window == 0
         self._next_ms = self._after(view.clock_ms)
 
-    def note(
-        self, view: View, outcome: Outcome, changed: Collection[Key], omitted: int = 0
-    ) -> None:
-        """Add the outcome of the entry that led to `view`.
-
-        `changed` may lack `omitted` keys, but none of the `sampled_keys`.
-        """
+    def note(self, view: View, outcome: Outcome, changed: Collection[Key]) -> None:
+        """Add the outcome of the entry that led to `view`."""
         index = view.index
         refused = outcome.refusal is not None
-        self._noted += _pack(index, view.term, view.clock_ms, len(changed) + omitted, refused)
+        self._noted += _pack(index, view.term, view.clock_ms, len(changed), refused)
         if not index % SAMPLED_EVERY:
             self._sample(view, outcome, changed)
         if not index % self._window:
@@ -137,7 +127,7 @@ class RollingHash:
             outcome, parts=outcome.parts[:SAMPLED_ROWS], effects=outcome.effects[:SAMPLED_ROWS]
         )
         self._noted += codec.encode(some)
-        for table, key in sampled_keys(changed):
+        for table, key in nsmallest(SAMPLED_ROWS, changed, key=_order):
             # Not as one list, whose items would not use the code that `codec` keeps for a class.
             items = map(codec.encode, (table.value, key, row_of(view, table, key)))
             self._noted += b"".join((codec.array_head(3), *items))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 
 from meshswarm.control.finished_slots import FinishedSlots
-from meshswarm.control.ordered_set import Ordered, in_order
+from meshswarm.control.ordered_set import Ordered
 from meshswarm.control.scale_down import Surplus
 from meshswarm.control.slots import Slot, slots_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -183,7 +183,7 @@ class ServiceSlots:
                 slots[key].add(task_id)
             else:
                 slots[key] = {task_id}
-        for key in in_order(slots):
+        for key in sorted(slots):
             self._judge(view, key, slots[key])
 
     def look_at(self, view: View, task_ids: Iterable[TaskId]) -> None:
@@ -227,12 +227,9 @@ class ServiceSlots:
         self._superseded.discard(key)
 
     def forget(self) -> None:
-        """Drop the slots, and their rows from the shared map.
-
-        They are freed one by one: freeing all in one step would stop the other threads.
-        """
-        while self._slots:
-            for task_id in self._slots.popitem()[1]:
+        """Drop the rows of these slots from the shared map."""
+        for members in self._slots.values():
+            for task_id in members:
                 self._rows.pop(task_id, None)
 
     def _of(self, keys: Iterable[Key]) -> list[Slot]:
@@ -372,7 +369,7 @@ class IdleSlots:
         """Note that a newer view has replaced the last one, and which rows may differ (None:
         all)."""
         if changed is None:
-            self.forget()
+            self._known, self._rows, self._unsure = {}, {}, {}
             return
         touched: set[ServiceId] = set()
         for table, name in changed:
@@ -388,12 +385,6 @@ class IdleSlots:
             if service_id not in view.services and service_id not in view.tasks_by_service:
                 self._known.pop(service_id).forget()
                 self._unsure.pop(service_id, None)
-
-    def forget(self) -> None:
-        """Drop the slots of all services."""
-        while self._known:
-            self._known.popitem()[1].forget()
-        self._rows, self._unsure = {}, {}
 
     def doubt(self, service_id: ServiceId, task_ids: Iterable[TaskId]) -> None:
         """Read these rows again when the service's slots are asked for next."""

@@ -2,22 +2,10 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from heapq import merge
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T", bound=Any)
-
-SORTED_AT_ONCE = 4_096
-"""How many values are sorted in one step. No other thread runs during a sort."""
-
-
-def in_order(values: Iterable[T]) -> Iterator[T]:
-    """Return many values in ascending order, and let other threads run meanwhile."""
-    unread, runs = iter(values), list[list[T]]()
-    while run := sorted(islice(unread, SORTED_AT_ONCE)):
-        runs.append(run)
-    return merge(*runs)
 
 
 class Ordered(Generic[T]):

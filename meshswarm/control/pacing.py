@@ -7,10 +7,10 @@ would queue up behind the assignments.
 
 from collections.abc import Sequence
 
-from meshswarm.ids import ServiceId, TaskId
-from meshswarm.model.task import Task, TaskState
+from meshswarm.ids import TaskId
+from meshswarm.model.task import TaskState
 from meshswarm.store.commands import AssignTask, CreateTask, Simple
-from meshswarm.store.view import Key, Table, View
+from meshswarm.store.view import View
 
 MAX_UNHEARD = 3_000
 """How many assigned tasks may be without a first report from their agents."""
@@ -19,45 +19,13 @@ UNHEARD_MS = 5_000
 """Tasks that were assigned longer ago do not count: their node is dead, or will soon be found
 dead."""
 
-MAX_LIGHT = 100
-"""How many rows a pass may look at on the event loop: about 4 ms of work."""
-
-MAX_WEIGHED = 2_000
-"""How many tasks a cluster may have for passes on the event loop. To place a single task, a pass
-may have to weigh all others, and this many take about 4 ms."""
+MAX_LIGHT = 2_000
+"""How many tasks a cluster may have for passes on the event loop."""
 
 
-def is_light(view: View, dirty: frozenset[Key] | None) -> bool:
-    """Return whether a pass is short enough for the event loop; a longer one belongs in a thread.
-
-    The pass looks at the rows in `dirty`; None means all rows.
-    """
-    if dirty is None:
-        return len(view.tasks) <= MAX_LIGHT
-    if len(dirty) > MAX_LIGHT or len(view.tasks) > MAX_WEIGHED:
-        return False
-    whole = {ServiceId(key) for table, key in dirty if table in _WHOLE}
-    rows = (view.tasks.get(TaskId(key)) for table, key in dirty if table is Table.TASKS)
-    whole |= {row.service_id for row in rows if row is not None and _rolls_out(view, row)}
-    looked_at = sum(_slots_of(view, service_id) for service_id in whole)
-    return looked_at + sum(map(len, view.unplaced.values())) <= MAX_LIGHT
-
-
-def _slots_of(view: View, service_id: ServiceId) -> int:
-    """Return how many slots of the service a pass looks at or creates."""
-    service = view.services.get(service_id)
-    wanted = service.spec.replicas if service is not None else 0
-    return max(wanted, len(view.tasks_by_service.get(service_id, ())))
-
-
-_WHOLE = (Table.SERVICES, Table.ROLLOUTS, Table.RUNS)
-"""Tables in which a changed row may concern all tasks of its service."""
-
-
-def _rolls_out(view: View, task: Task) -> bool:
-    """Return whether a change of the task makes a pass look at its whole service."""
-    rollout = view.rollouts.get(task.service_id)
-    return task.service_id in view.runs or (rollout is not None and rollout.phase.is_active)
+def is_light(view: View) -> bool:
+    """Return whether a pass is short enough for the event loop. A longer one runs in a thread."""
+    return len(view.tasks) <= MAX_LIGHT
 
 
 class Pacing:

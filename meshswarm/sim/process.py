@@ -280,11 +280,9 @@ class _WatchedStates(RollingHash):
             self._trace.log("install", f"{self._core.id} takes a snapshot of {view.index}")
             self._checkers.restored(self._core.id, view)
 
-    def note(
-        self, view: View, outcome: Outcome, changed: Collection[Key], omitted: int = 0
-    ) -> None:
+    def note(self, view: View, outcome: Outcome, changed: Collection[Key]) -> None:
         """Include the result of the entry that led to `view`."""
-        super().note(view, outcome, changed, omitted)
+        super().note(view, outcome, changed)
         assert isinstance(self._core, WatchedCore), "simulated managers have watched cores"
         entry = self._core.due.pop(view.index)
         if not self._loop.is_over:

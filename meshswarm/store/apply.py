@@ -28,8 +28,6 @@ class Applied:
     view: View
     outcome: Outcome
     changed: frozenset[Key]
-    omitted: int = 0
-    """How many further rows have changed. `apply` omits none, but its caller may drop keys."""
 
 
 def apply(view: View, *, index: Index, term: Term, data: bytes) -> Applied:

@@ -1,9 +1,7 @@
 """Tell an agent its assignments: the tasks of its node, each with the spec that it runs."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from heapq import merge
-from itertools import chain, islice
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 from attrs import evolve, frozen
 
@@ -17,9 +15,6 @@ from meshswarm.store.volume_rows import kept_for
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
-
-SORTED_AT_ONCE = 500
-"""How many tasks are sorted in the time of one part."""
 
 
 @frozen(kw_only=True)
@@ -92,7 +87,8 @@ class Told:
         """Yield all assignments in parts of at most `PART` tasks."""
         self._told.clear()
         own = view.tasks_by_node.get(self._node_id, ())
-        yield from self._parts(view, own, lambda one: task_order(view.tasks[one]), full=True)
+        ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
+        yield from self._parts(view, ordered, full=True)
 
     def next_in_parts(self, view: View, keys: Iterable[Key] | None) -> Iterator[AssignmentChange]:
         """Yield the changes in a later view in parts. If nothing has changed, all are empty."""
@@ -102,25 +98,14 @@ class Told:
             concerned = chain(self._told, (one for one in own if one not in self._told))
         else:
             concerned = {TaskId(key) for table, key in keys if table is Table.TASKS}
-        yield from self._parts(view, concerned, None, full=False)
+        yield from self._parts(view, sorted(concerned), full=False)
 
     def _parts(
-        self,
-        view: View,
-        task_ids: Iterable[TaskId],
-        order: Callable[[TaskId], Any] | None,
-        *,
-        full: bool,
+        self, view: View, task_ids: Sequence[TaskId], *, full: bool
     ) -> Iterator[AssignmentChange]:
-        """Yield the changes of these tasks in order, and empty parts while many are sorted."""
-        unread, runs = iter(task_ids), list[list[TaskId]]()
-        while run := sorted(islice(unread, SORTED_AT_ONCE), key=order):
-            runs.append(run)
-            if len(run) == SORTED_AT_ONCE:
-                yield AssignmentChange(full=full, index=view.index)
-        in_order = merge(*runs, key=order)
-        for _ in range(0, sum(map(len, runs)) or 1, PART):
-            yield self._part(view, islice(in_order, PART), full=full)
+        """Yield the changes of these tasks, in at least one part."""
+        for start in range(0, len(task_ids) or 1, PART):
+            yield self._part(view, task_ids[start : start + PART], full=full)
 
     def _part(self, view: View, task_ids: Iterable[TaskId], *, full: bool) -> AssignmentChange:
         upserts: list[Assignment] = []

@@ -85,24 +85,13 @@ class Delta:
 def shares_of(
     view: View, changed: Iterable[Key], tables: frozenset[Table], most: int
 ) -> Iterator[list[Key]]:
-    """Divide the changed keys among deltas of `most` rows: deleted rows first, then table by table.
-
-    No step looks at more than `most` keys. A step without a result yields an empty list, so that
-    the caller can do other work.
-    """
+    """Divide the changed keys among deltas of `most` rows: deletions, then table by table."""
     there: dict[Table, list[Key]] = {}
     gone: list[Key] = []
-    keys = iter(changed)
-    while some := list(islice(keys, most)):
-        for key in some:
-            if key[0] in tables:
-                is_there = row_of(view, *key) is not None
-                (there.setdefault(key[0], []) if is_there else gone).append(key)
-        if len(gone) >= most:
-            yield gone[:most]
-            gone = gone[most:]
-        elif len(some) == most:
-            yield []
+    for key in changed:
+        if key[0] in tables:
+            is_there = row_of(view, *key) is not None
+            (there.setdefault(key[0], []) if is_there else gone).append(key)
     rest = chain(gone, *(there[table] for table in sorted(there, key=lambda one: one.value)))
     while some := list(islice(rest, most)):
         yield some

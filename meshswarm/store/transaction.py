@@ -32,9 +32,6 @@ from meshswarm.store.indexes import (
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.view import Key, PlainRow, Table, View, revision_key
 
-KEYS_AT_ONCE = 2_000
-"""More keys become a set one by one, so that other threads can run meanwhile."""
-
 _names = [attribute.name for attribute in attrs.fields(View)]
 assert _names[:3] == ["index", "term", "clock_ms"], "where a view stands comes first"
 _rest_of = attrgetter(*_names[3:])
@@ -78,9 +75,7 @@ class Transaction:
     @property
     def changed(self) -> frozenset[Key]:
         """The rows that were written or deleted."""
-        if len(self._touched) <= KEYS_AT_ONCE:
-            return frozenset(self._touched)
-        return frozenset(key for key in self._touched)
+        return frozenset(self._touched)
 
     @property
     def touched(self) -> Sequence[Key]:

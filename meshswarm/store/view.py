@@ -13,7 +13,6 @@ from attrs import evolve, frozen
 from immutables import Map
 
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.making import WeaklyReferable
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.cluster_lock import ClusterLock
@@ -64,7 +63,7 @@ def revision_key(service_id: ServiceId, number: int) -> str:
 
 
 @frozen(kw_only=True, weakref_slot=False)
-class View(WeaklyReferable):
+class View:
     """Everything that the cluster has agreed on, up to and including log entry `index`."""
 
     index: Index = Index(0)

@@ -1,9 +1,7 @@
 """Encode views in slices, so that a large view can be written and read a little at a time."""
 
 import struct
-from collections.abc import Generator, Iterable, Iterator, Mapping
-from heapq import merge
-from itertools import chain, islice
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, get_args
 
 from immutables import Map
@@ -19,7 +17,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
-from meshswarm.store.view import PLAIN_TABLES, Id, Row, Table, View, ViewBuilder
+from meshswarm.store.view import PLAIN_TABLES, Row, Table, View, ViewBuilder
 
 _ROWS: tuple[type[Row], ...] = get_args(Row)
 """The tables in the order of encoding, each by the class of its rows.
@@ -57,17 +55,6 @@ _Labels = Mapping[str, str]
 SLICE_BYTES = 64 << 10
 """A slice of an encoded view ends with the row that exceeds this size."""
 
-_ENCODED_AT_ONCE = 64
-"""How many rows are encoded in one step. A slice may hold hundreds of tasks."""
-
-_SORTED_AT_ONCE = 2_048
-"""How many keys are sorted at a time. Sorting blocks all other threads, and a view may have
-millions of keys."""
-
-_MERGED_AT_ONCE = 4
-"""Up to this number of sorted lists are merged by sorting all their keys again, which takes a fifth
-of the time."""
-
 _LENGTH = struct.Struct(">I")
 _ARRAY = struct.Struct(">BI")
 
@@ -78,14 +65,6 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
     With `tables`, the slices contain these tables alone, and no client sessions. The first slice
     has the position of the view and the number of rows. Each other slice has rows of one table,
     sorted by key.
-    """
-    return filter(None, view_steps(view, tables))
-
-
-def view_steps(view: View, tables: frozenset[Table] | None = None) -> Iterator[bytes]:
-    """Yield the slices of `view_slices`, and empty bytes after each part of a sort or a slice.
-
-    A caller on the event loop can pause at each of them.
     """
     forgotten_at = int(view.forgotten_at) if tables is None else 0
     position = [int(view.index), int(view.term), view.clock_ms, forgotten_at]
@@ -99,14 +78,12 @@ def view_steps(view: View, tables: frozenset[Table] | None = None) -> Iterator[b
             continue
         rows: list[bytes] = []
         size = 0
-        for row in (yield from _sorted_rows(view, kind)):
+        for row in _sorted_rows(view, kind):
             rows.append(codec.encode(row))
             size += len(rows[-1])
             if size >= SLICE_BYTES:
                 yield _slice(number, rows)
                 rows, size = [], 0
-            elif not len(rows) % _ENCODED_AT_ONCE:
-                yield b""
         if rows:
             yield _slice(number, rows)
 
@@ -131,7 +108,7 @@ def _config_slices(table: int, configs: Map[str, Config]) -> Iterator[bytes]:
     names: list[str] = []
     rows: list[bytes] = []
     size = 0
-    for number, name in enumerate((yield from _sorted_keys(configs)), start=1):
+    for number, name in enumerate(sorted(configs), start=1):
         names.append(name)
         rows.append(packed_config(configs[name]))
         size += len(rows[-1])
@@ -174,13 +151,13 @@ def _unpacked_config(name: object, row: object) -> Config:
     )
 
 
-def _sorted_rows(view: View, kind: type[Row]) -> Generator[bytes, None, Iterator[Row]]:
-    """Return the rows of a table in the order of their keys, and yield as `_sorted_keys` does."""
+def _sorted_rows(view: View, kind: type[Row]) -> Iterator[Row]:
+    """Return the rows of a table in the order of their keys."""
     if kind is Revision:
-        owners = map(view.revisions.__getitem__, (yield from _sorted_keys(view.revisions)))
+        owners = map(view.revisions.__getitem__, sorted(view.revisions))
         return (numbered[number] for numbered in owners for number in sorted(numbered))
     table = _maps(view)[kind]
-    return map(table.__getitem__, (yield from _sorted_keys(table)))
+    return map(table.__getitem__, sorted(table))
 
 
 def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
@@ -201,19 +178,6 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
         Job: view.jobs,
         **{plain.kind: getattr(view, table.value) for table, plain in PLAIN_TABLES.items()},
     }
-
-
-def _sorted_keys(table: Mapping[Id, Any]) -> Generator[bytes, None, Iterator[Id]]:
-    """Return the keys in order. Yields empty bytes after each `_SORTED_AT_ONCE` keys."""
-    keys = iter(table)
-    runs: list[list[Id]] = []
-    while run := sorted(islice(keys, _SORTED_AT_ONCE)):
-        runs.append(run)
-        if len(run) == _SORTED_AT_ONCE:
-            yield b""
-    if len(runs) <= _MERGED_AT_ONCE:
-        return iter(sorted(chain.from_iterable(runs)))  # fast, because the keys are in sorted runs
-    return merge(*runs)
 
 
 def encode_view(view: View) -> bytes:

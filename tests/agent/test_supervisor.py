@@ -25,7 +25,6 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
 from meshswarm.store.assignments import Assignment
 from tests.agent.assignments import NODE, assignment, full, gone, spec, upsert
-from tests.support.effort import effort_of
 from tests.support.patience import PATIENCE_S
 
 T1 = TaskId("t1")
@@ -420,11 +419,3 @@ def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, paus
     records = {one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids}
     data = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE).encoded(records)
     assert (count, pauses) == (len(codec.decode(data, Memory).assignments), len(slept))
-
-
-def test_other_threads_get_their_turn_while_removed_records_are_freed(tmp_path) -> None:
-    """Python changes threads only where Python code runs, and not while it frees one table."""
-    file = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE)
-    task_ids = [TaskId(f"t{number}") for number in range(500)]
-    file.encoded({one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids})
-    assert effort_of(lambda: file.encoded({})) >= len(task_ids)

@@ -319,7 +319,7 @@ async def test_a_fingerprint_is_given_up_when_its_manager_ends(tmp_path, monkeyp
         finally:
             ended.set()
 
-    monkeypatch.setattr("meshswarm.cluster.state_hash.view_steps", endless)
+    monkeypatch.setattr("meshswarm.cluster.state_hash.view_slices", endless)
     driver, endpoint = Mock(), Mock()
     divergence = Divergence(driver, endpoint, lambda: [Mock(id=B)], tmp_path)
     async with asyncio.TaskGroup() as parts:

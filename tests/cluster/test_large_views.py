@@ -37,7 +37,6 @@ async def test_more_than_one_payload_holds_is_read_and_followed(tmp_path: Path) 
 
 async def test_many_tasks_are_streamed_to_clients_that_can_take_a_stream(tmp_path, monkeypatch):
     monkeypatch.setattr(rpc_handlers, "MAX_READ_TASKS", 5)
-    monkeypatch.setattr(view_encoding, "_SORTED_AT_ONCE", 2)
     async with managers(tmp_path, 1, clients=(OPS_PEER,)) as cluster:
         leader = await cluster.leads()
         hub = leader.seat.driver.hub

@@ -11,7 +11,6 @@ import pytest
 from attrs import define, evolve
 
 from meshswarm.cluster import snapshot_sending, wire
-from meshswarm.cluster.driver import Driver
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.snapshot_files import list_snapshots
 from meshswarm.encryption import sealed_file
@@ -255,13 +254,7 @@ async def test_a_leader_whose_stored_snapshot_is_damaged_sends_a_fresh_one(
 
 
 async def test_a_snapshot_is_installed_in_a_turn_that_has_no_time_left(tmp_path, line, monkeypatch):
-    step = Driver._step_snapshot
-
-    def step_late(driver, *arguments):
-        driver._allowance.spend(1.0)
-        step(driver, *arguments)
-
-    monkeypatch.setattr(Driver, "_step_snapshot", step_late)
+    monkeypatch.setattr("meshswarm.cluster.driver.TURN_S", 0)
     async with lagging(tmp_path) as (cluster, leader, sleeper):
         sleeper.start()
         await until(lambda: sleeper.failure is not None or applied(sleeper) == applied(leader))

@@ -10,7 +10,6 @@ from attrs import evolve
 
 from meshswarm.control.decide import decide
 from meshswarm.control.liveness import Liveness, LivenessPolicy
-from meshswarm.control.ordered_set import SORTED_AT_ONCE, in_order
 from meshswarm.control.pass_cache import Kept
 from meshswarm.ids import TaskId
 from meshswarm.model.rollout import UpdatePolicy
@@ -188,8 +187,3 @@ def test_one_more_task_costs_the_same_however_many_the_nodes_have():
         large.settle(scale(replicas=replicas + 1))
         efforts.append(effort_of(partial(large.settle, scale(replicas=replicas + 2))))
     assert efforts[1] <= 1.1 * efforts[0], efforts
-
-
-def test_values_that_are_sorted_in_parts_come_in_order():
-    values = [(number * 7_919 % 10_007, "") for number in range(3 * SORTED_AT_ONCE)]
-    assert list(in_order(values)) == sorted(values)

@@ -1,7 +1,6 @@
 """Views in slices: configs come back from their packed rows, and other bytes are refused."""
 
 from collections.abc import Iterable
-from itertools import pairwise
 
 import pytest
 from hypothesis import given
@@ -12,7 +11,7 @@ from meshswarm import codec
 from meshswarm.codec import Undecodable
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import View
 from meshswarm.store.view_encoding import (
     SLICE_BYTES,
     decode_view,
@@ -21,9 +20,7 @@ from meshswarm.store.view_encoding import (
     packed_config,
     view_of_slices,
     view_slices,
-    view_steps,
 )
-from tests.support.fake_cluster import cluster_of, running, stack, with_stack
 
 numbers = st.integers(0, 2**63)
 config = st.builds(
@@ -95,12 +92,3 @@ def test_numbers_that_no_row_has_are_refused() -> None:
     wrong = Config(name="a", data=b"", version=Version(-1), created_at_ms=0, updated_at_ms=0)
     with pytest.raises(Undecodable):
         packed_config(wrong)
-
-
-def test_a_step_encodes_few_rows_however_many_fit_in_a_slice(monkeypatch) -> None:
-    view = running(with_stack(cluster_of("n1"), stack("shop", web=300)))
-    encode, encoded = codec.encode, []
-    monkeypatch.setattr(codec, "encode", lambda row: encoded.append(row) or encode(row))
-    so_far = [len(encoded) for _ in view_steps(view, frozenset({Table.TASKS}))]
-    assert 300 == so_far[-1]
-    assert max(after - before for before, after in pairwise(so_far)) <= 64

@@ -30,7 +30,6 @@ from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, kill_all, r
 from meshswarm.agent.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import TaskRecord
-from meshswarm.cluster.collector_pace import CollectorPace
 from meshswarm.ids import ClusterId, Index, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.file import FileUse
 from meshswarm.model.service import RuntimeKind, TaskSpec
@@ -114,10 +113,7 @@ async def running(path: Path, turns: Turns) -> AsyncIterator[Node]:
     await asyncio.sleep(0)
     turns.taken()
     async with asyncio.TaskGroup() as group:
-        parts = [
-            group.create_task(part.run())
-            for part in (node.supervisor, node.prober, CollectorPace())
-        ]
+        parts = [group.create_task(part.run()) for part in (node.supervisor, node.prober)]
         yield node
         for part in parts:
             part.cancel()

@@ -83,9 +83,3 @@ def with_error_page(handler: Handler) -> Handler:
             return page(request, None, "error.html", status_of(error), **values)
 
     return handle
-
-
-def compile_templates() -> None:
-    """Compile all templates now. That takes too long for a turn of the event loop."""
-    for name in TEMPLATES.list_templates():
-        TEMPLATES.get_template(name)

@@ -8,7 +8,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
 from meshswarm.api.dashboard import acting, pages
-from meshswarm.api.dashboard.rendering import HEADERS, compile_templates
+from meshswarm.api.dashboard.rendering import HEADERS
 
 
 class _Files(StaticFiles):
@@ -19,8 +19,6 @@ class _Files(StaticFiles):
         response.headers.update(HEADERS | {"Cache-Control": "no-cache"})
         return response
 
-
-compile_templates()  # this module loads in a thread
 
 ROUTES = (
     *pages.ROUTES,

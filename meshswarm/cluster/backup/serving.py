@@ -15,7 +15,7 @@ from meshswarm.ids import ClusterId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Chunk, Request, in_parts
-from meshswarm.store.view_encoding import view_steps
+from meshswarm.store.view_encoding import view_slices
 
 
 class BackupSource:
@@ -64,10 +64,9 @@ class BackupSource:
         yield Chunk(codec.unstructure(contents))
         digest, count, turns = hashlib.blake2b(digest_size=DIGEST_BYTES), 0, self._driver.hub.turns
         await turns.next()
-        for part in view_steps(view):
-            if part:
-                digest.update(part)
-                count += 1
-                yield Chunk(None, in_parts(part))
+        for part in view_slices(view):
+            digest.update(part)
+            count += 1
+            yield Chunk(None, in_parts(part))
             await turns.next()
         yield Chunk(codec.unstructure(Ending(slices=count, fingerprint=digest.digest())))

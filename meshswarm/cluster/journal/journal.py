@@ -300,7 +300,7 @@ class Journal:
     ) -> Stored:
         """Save this node's own state, then drop the log before it, except for `keep` entries.
 
-        `slices` are read slowly, in a thread of their own; an empty one only allows a pause.
+        `slices` are read slowly, in a thread of their own.
         Commits continue meanwhile. This returns when all is done. Raises `Unavailable` if another
         snapshot is being saved or there is no space, or the error that stopped the journal.
         """
@@ -309,7 +309,7 @@ class Journal:
             raise Unavailable("another snapshot is being saved")
         self._saving = True
         try:
-            slowly = filter(None, unhurried(self._until_closed(slices), SNAPSHOT_SHARE))
+            slowly = unhurried(self._until_closed(slices), SNAPSHOT_SHARE)
             stored = await self._in(self._archivist, partial(self._write_aside, meta, slowly))
             await self._in_writer(partial(self._adopt, meta, keep))
             await self._in(self._archivist, self._prune_snapshots)

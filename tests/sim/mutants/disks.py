@@ -114,7 +114,7 @@ def leaves_requests_out(patch: pytest.MonkeyPatch) -> None:
     def slices(view: View) -> Iterator[bytes]:
         return view_slices(evolve(view, clients=Map()))
 
-    patch.setattr(snapshot_schedule, "view_steps", slices)
+    patch.setattr(snapshot_schedule, "view_slices", slices)
 
 
 def takes_an_older_state(patch: pytest.MonkeyPatch) -> None:
@@ -123,4 +123,4 @@ def takes_an_older_state(patch: pytest.MonkeyPatch) -> None:
     def slices(view: View) -> Iterator[bytes]:
         return view_slices(evolve(view, index=Index(view.index - 1)))
 
-    patch.setattr(snapshot_schedule, "view_steps", slices)
+    patch.setattr(snapshot_schedule, "view_slices", slices)

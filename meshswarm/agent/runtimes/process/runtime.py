@@ -19,7 +19,6 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.agent import probes
 from meshswarm.agent.files_dir import FilesRoot
 from meshswarm.agent.network.netserver.directory import Directory
@@ -32,7 +31,6 @@ from meshswarm.agent.runtimes.process.fork_client import allow_many_descriptors
 from meshswarm.agent.runtimes.process.host_calls import Found, Owner, ProcessHost
 from meshswarm.agent.runtimes.process.log_upkeep import LogTender
 from meshswarm.agent.runtimes.process.output import TaskOutput
-from meshswarm.agent.runtimes.process.task_dir import Record
 from meshswarm.agent.runtimes.subprocesses import run_command
 from meshswarm.agent.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
@@ -121,8 +119,6 @@ class ProcessRuntime:
     async def refresh(self) -> None:
         """Adopt the tasks that have directories. Those that are watched already stay as they
         are."""
-        # Otherwise several threads might generate this code at once, for the first tasks.
-        await self._calls.run(codec.make_ready, Record)
         there = await self._calls.run(host_calls.task_ids, self._root)
         new = [task_id for task_id in there if task_id not in self._pidfds]
         for some in _slices(new):
