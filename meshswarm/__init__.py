@@ -3,4 +3,8 @@
 ARCHITECTURE.md beside this file is the map of the packages, with their invariants.
 """
 
+from meshswarm import moved
+
 __version__ = "0.4.0.dev0"
+
+moved.install()

@@ -21,7 +21,6 @@ from types import AsyncGeneratorType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 from weakref import WeakSet
 
-from meshswarm import codec
 from meshswarm.answers import (
     Answer,
     Elected,
@@ -30,10 +29,13 @@ from meshswarm.answers import (
     NodeStats,
     TaskLines,
 )
-from meshswarm.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
+from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
+from meshswarm.calls.manager_calls import ManagerCalls
+from meshswarm.calls.remote_pipe import RemotePipe
+from meshswarm.calls.status_request import ask_each, status_of
 from meshswarm.errors import Denied, Invalid, SessionExpired, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, NodeId, TaskId, Term, digest_id
-from meshswarm.manager_calls import ManagerCalls
 from meshswarm.mesh.batching import Batching, Start
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
@@ -45,8 +47,6 @@ from meshswarm.model.entry import STATUS, EntryStatus
 from meshswarm.model.file import FileKind
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
-from meshswarm.remote_pipe import RemotePipe
-from meshswarm.status_request import ask_each, status_of
 from meshswarm.store.commands import Command, Group, PutConfig, PutSecret, encode_command, group_of
 from meshswarm.store.feed import Copy, Delta, looked_up
 from meshswarm.store.log_entry import Request, proposal_of

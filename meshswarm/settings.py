@@ -20,13 +20,13 @@ from attrs import Attribute, Factory, field, frozen
 from attrs.validators import and_, ge, le, min_len
 
 from meshswarm.agent.devices import offers_of
+from meshswarm.formats.toml_schema import TomlFile
 from meshswarm.ids import ClusterId, NodeId, node_id_of
 from meshswarm.model.access import AccessRole
 from meshswarm.model.addresses import DEFAULT_POOL, check_pool
 from meshswarm.model.node import NodeRole
 from meshswarm.model.powers import POWERS
 from meshswarm.model.service import RuntimeKind
-from meshswarm.toml_schema import TomlFile
 
 USUAL_DATA_DIR = Path("/var/lib/meshswarm")
 HOST_SOCKET = Path("/run/meshswarm/docker.sock")

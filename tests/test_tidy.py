@@ -64,11 +64,11 @@ def test_no_module_belongs_to_no_one() -> None:
 
 
 def test_a_room_says_what_it_is_for_and_nothing_else() -> None:
-    """So that importing `agent.plan` never loads Docker; the package itself adds its version."""
+    """So that importing `agent.plan` never loads Docker; the top adds its version and old names."""
     wrong = []
     for path in sorted(PACKAGE.rglob("__init__.py")):
         module = ast.parse(path.read_text())
-        statements = 2 if path.parent == PACKAGE else 1
+        statements = 4 if path.parent == PACKAGE else 1
         if ast.get_docstring(module) is None or len(module.body) != statements:
             wrong.append(str(path.relative_to(ROOT)))
     assert [] == wrong
@@ -99,7 +99,10 @@ def test_deciding_loads_nothing_that_acts(room: str) -> None:
     modules = (
         [f"meshswarm.{room}"]
         if "." in room
-        else sorted(f"meshswarm.{room}.{path.stem}" for path in folder.glob("[!_]*.py"))
+        else [
+            ".".join(path.relative_to(ROOT).with_suffix("").parts)
+            for path in folder.rglob("[!_]*.py")
+        ]
     )
     script = (
         f"import sys, importlib; [importlib.import_module(name) for name in {modules}]; "

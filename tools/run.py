@@ -40,7 +40,9 @@ IDEAL_SEEDS = "1..100"
 ALONE = "docker or chaos or engines or traefik or browser"
 """The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
 
-COMPUTING = tuple(f"tests/{name}" for name in ("sim", "control", "raft", "store", "fuzz"))
+COMPUTING = tuple(
+    f"tests/{name}" for name in ("sim", "forecast", "control", "raft", "store", "fuzz")
+)
 """The tests that only compute. They take the processor time that the tests with engines leave."""
 
 QUICK = f"not ({ALONE} or slow)"
@@ -141,8 +143,8 @@ def test_all() -> int:
     """Run everything that CI demands. No test may be skipped for want of an engine or of root."""
     os.environ["CI"] = "true"
     seeds = begin(
-        ("-m", "meshswarm.sim", "--world", "ideal", "--seeds", IDEAL_SEEDS),
-        ("-m", "meshswarm.sim", "--seeds", SIM_SEEDS, "--at-most-s", SIM_S),
+        ("-m", "tools.sim", "--world", "ideal", "--seeds", IDEAL_SEEDS),
+        ("-m", "tools.sim", "--seeds", SIM_SEEDS, "--at-most-s", SIM_S),
     )
     LAST_FAILED.unlink(missing_ok=True)
     LAST_FAILED_BESIDE.unlink(missing_ok=True)
@@ -219,7 +221,7 @@ def sim(arguments: Sequence[str]) -> int:
     """Clusters in a deterministic world: `sim --minutes N` looks for new ways to break one."""
     if "--jobs" not in arguments and "--seed" not in arguments:
         arguments = (*arguments, "--jobs", str(os.cpu_count() or 1))
-    return run("-m", "meshswarm.sim", *arguments)
+    return run("-m", "tools.sim", *arguments)
 
 
 def chaos(arguments: Sequence[str]) -> int:

@@ -10,39 +10,39 @@ from typing import TYPE_CHECKING, assert_never
 
 from attrs import evolve
 
-from meshswarm.agent.builds.server import BuildServer
-from meshswarm.agent.disks.space import DiskSpace
-from meshswarm.agent.disks.watch import DiskWatch
-from meshswarm.agent.entry.feed import EntryFeed
-from meshswarm.agent.epoch_file import EpochFile
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.files_dir import FilesRoot, home_of
-from meshswarm.agent.last_contact import ContactFile
+from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.files.files_dir import FilesRoot, home_of
 from meshswarm.agent.lease import Lease
-from meshswarm.agent.logs import serve_logs
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import keep_up
-from meshswarm.agent.pipe_server import PipeServer
-from meshswarm.agent.probe_runner import ProbeRunner
+from meshswarm.agent.probes.runner import ProbeRunner
 from meshswarm.agent.reporter import Reporter
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, root_of
+from meshswarm.agent.saved.epoch_file import EpochFile
+from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
+from meshswarm.agent.serving.logs import serve_logs
+from meshswarm.agent.serving.pipe_server import PipeServer
+from meshswarm.agent.serving.stats import serve_stats
 from meshswarm.agent.session import Session
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.agent.state_file import MemoryFile
-from meshswarm.agent.state_keys import LockableKeys, StateKeys
-from meshswarm.agent.stats import serve_stats
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
-from meshswarm.agent.task_load import LoadServer
 from meshswarm.agent.task_record import Probed, TaskRecord
-from meshswarm.agent.volume_backups.server import BackupServer
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.agent.volumes.transfers import Transfers
-from meshswarm.encryption.data_keys import DataKey
-from meshswarm.entry.traffic import ANSWERING
 from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.features.autoscale.agent import LoadServer
+from meshswarm.features.builds.agent.server import BuildServer
+from meshswarm.features.disks.agent.watch import DiskWatch
+from meshswarm.features.entry.agent.feed import EntryFeed
+from meshswarm.features.entry.decide.traffic import ANSWERING
+from meshswarm.features.volume_backups.agent.server import BackupServer
+from meshswarm.features.volume_transfers.agent.transfers import Transfers
+from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call
@@ -53,7 +53,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.store.assignments import AssignmentChange
 
 if TYPE_CHECKING:
-    from meshswarm.agent.images.service import ImageService
+    from meshswarm.features.images.agent.service import ImageService
 
 log = logging.getLogger(__name__)
 
@@ -169,9 +169,9 @@ class Agent:
         pinned = getattr(self._runtimes.get(RuntimeKind.DOCKER), "pinned", None)
         if pinned is None:
             return None
-        from meshswarm.agent.images.cluster_calls import ClusterCalls
-        from meshswarm.agent.images.service import ImageService
-        from meshswarm.agent.runtimes.docker.image_engine import ImageEngine
+        from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
+        from meshswarm.features.images.agent.cluster_calls import ClusterCalls
+        from meshswarm.features.images.agent.service import ImageService
 
         engine, cluster = ImageEngine(settings.docker_host), ClusterCalls(self._session, me.node_id)
         folder, limit_bytes = data_dir / "images", settings.image_cache_bytes

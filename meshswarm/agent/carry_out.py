@@ -4,7 +4,7 @@ import logging
 from collections.abc import Mapping
 
 from meshswarm.agent import last_line
-from meshswarm.agent.files import FileStore
+from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
-from meshswarm import placeholders
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.formats import placeholders
 from meshswarm.ids import NodeId
 from meshswarm.model.node import ARCHITECTURES
 from meshswarm.model.task import Reason, Task

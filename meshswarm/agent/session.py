@@ -15,13 +15,13 @@ from functools import partial
 
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.agent import manager_choice
-from meshswarm.agent.epoch_file import EpochFile
-from meshswarm.agent.last_contact import boot_ms
 from meshswarm.agent.lease import Lease
+from meshswarm.agent.saved.epoch_file import EpochFile
+from meshswarm.agent.saved.last_contact import boot_ms
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -33,9 +33,9 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import Command, RegisterNode, encode_command
-from meshswarm.store.member_commands import RemoveMember
-from meshswarm.store.node_commands import AnnounceRestart
 from meshswarm.store.outcome import outcome_of
+from meshswarm.store.topics.members import RemoveMember
+from meshswarm.store.topics.nodes import AnnounceRestart
 
 log = logging.getLogger(__name__)
 

@@ -19,14 +19,14 @@ from attrs import Factory, define, evolve
 
 from meshswarm.agent import assignment_batches, last_line, plan, statuses
 from meshswarm.agent.carry_out import StepRunner, kind_of
-from meshswarm.agent.files import FileStore
+from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words, keep_up
 from meshswarm.agent.records_by_slot import Slots
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Place as Slot
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.agent.state_file import MemoryFile
+from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.task_record import (
     Failure,
     Forget,
@@ -48,9 +48,9 @@ from meshswarm.agent.task_record import (
 from meshswarm.agent.volume_slots import places_of
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
-from meshswarm.loop_turns import Turns
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskStatus
+from meshswarm.pacing.loop_turns import Turns
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)

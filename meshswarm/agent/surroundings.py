@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from attrs import Factory, frozen
 
 from meshswarm.agent.host_facts import describe
-from meshswarm.agent.last_contact import boot_ms
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
+from meshswarm.agent.saved.last_contact import boot_ms
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.resources import DeviceOffer
 

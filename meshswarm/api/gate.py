@@ -13,8 +13,8 @@ from meshswarm.api.credentials import Credentials
 from meshswarm.api.exchange import refusal
 from meshswarm.api.login import HOME, cookie_name
 from meshswarm.errors import Denied
-from meshswarm.loop_turns import Turns
 from meshswarm.model.credential import CredentialKind
+from meshswarm.pacing.loop_turns import Turns
 
 REQUESTS_PER_TURN = 16
 """How many requests over TCP and tunnels may begin in one turn of the event loop."""

@@ -15,7 +15,7 @@ from meshswarm.api.sockets import is_loopback
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.model.credential import LINKS, SESSION_MS, digest_of
 from meshswarm.store.commands import Command, encode_command
-from meshswarm.store.credential_commands import EndCredentials, StartSession
+from meshswarm.store.topics.credentials import EndCredentials, StartSession
 
 HOME = "/ui/"
 

@@ -31,7 +31,9 @@ def unix_socket(path: Path) -> Iterator[socket.socket]:
 
     A socket that a killed process left is replaced. Raises `OSError`.
     """
-    path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)  # as `agent.files_dir` makes it
+    path.parent.mkdir(
+        mode=0o711, parents=True, exist_ok=True
+    )  # as `agent.files.files_dir` makes it
     folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
     try:
         short = f"/proc/self/fd/{folder}/{path.name}"  # an address has 107 bytes at most

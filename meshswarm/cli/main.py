@@ -18,11 +18,11 @@ from attrs import evolve
 from typer.main import get_command
 
 from meshswarm import __version__
-from meshswarm.cli import connection
-from meshswarm.cli.context_files import file_named
+from meshswarm.cli.contexts import connection
+from meshswarm.cli.contexts.files import file_named
 from meshswarm.cli.lazy import lazy_group
-from meshswarm.cli.messages import accept_any_text, say, say_error
-from meshswarm.cli.options import Format, Options, When
+from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
+from meshswarm.cli.terminal.options import Format, Options, When
 from meshswarm.errors import MeshswarmError
 
 if TYPE_CHECKING:
@@ -31,38 +31,38 @@ if TYPE_CHECKING:
 Connect = Callable[[Path | None], AbstractAsyncContextManager["Client"]]
 
 COMMANDS = {
-    "deploy": "meshswarm.cli.deploy:deploy",
-    "plan": "meshswarm.cli.plan:plan",
-    "ps": "meshswarm.cli.ps:ps",
-    "logs": "meshswarm.cli.log_command:logs",
-    "why": "meshswarm.cli.why:why",
-    "rebalance": "meshswarm.cli.rebalance:rebalance",
+    "deploy": "meshswarm.cli.stacks.deploy:deploy",
+    "plan": "meshswarm.cli.stacks.plan:plan",
+    "ps": "meshswarm.cli.tasks.ps:ps",
+    "logs": "meshswarm.cli.logs.commands:logs",
+    "why": "meshswarm.cli.services.why:why",
+    "rebalance": "meshswarm.cli.nodes.rebalance:rebalance",
     "prune": "meshswarm.cli.disks.commands:prune",
-    "simulate": "meshswarm.cli.simulate:simulate",
-    "events": "meshswarm.cli.events:events",
-    "top": "meshswarm.cli.top:top",
-    "dashboard": "meshswarm.cli.dashboard:dashboard",
-    "exec": "meshswarm.cli.execute:exec_",
-    "cp": "meshswarm.cli.copy:cp",
+    "simulate": "meshswarm.cli.simulate.commands:simulate",
+    "events": "meshswarm.cli.events.commands:events",
+    "top": "meshswarm.cli.tasks.top:top",
+    "dashboard": "meshswarm.cli.dashboard.commands:dashboard",
+    "exec": "meshswarm.cli.tasks.execute:exec_",
+    "cp": "meshswarm.cli.tasks.copy:cp",
     "doctor": "meshswarm.cli.doctor.command:doctor",
     "help": "meshswarm.cli.manual:help_",
-    "context": "meshswarm.cli.context:app",
-    "cluster": "meshswarm.cli.cluster:app",
-    "node": "meshswarm.cli.node:app",
-    "client": "meshswarm.cli.clients:app",
-    "stack": "meshswarm.cli.stack:app",
-    "service": "meshswarm.cli.service:app",
-    "job": "meshswarm.cli.job:app",
-    "journal": "meshswarm.cli.journal:app",
-    "compose": "meshswarm.cli.compose:app",
-    "config": "meshswarm.cli.config:app",
-    "secret": "meshswarm.cli.secret:app",
-    "registry": "meshswarm.cli.registry.commands:app",
-    "image": "meshswarm.cli.image.commands:app",
-    "network": "meshswarm.cli.network:app",
-    "volume": "meshswarm.cli.volume:app",
+    "context": "meshswarm.cli.contexts.commands:app",
+    "cluster": "meshswarm.cli.cluster.commands:app",
+    "node": "meshswarm.cli.nodes.commands:app",
+    "client": "meshswarm.cli.clients.commands:app",
+    "stack": "meshswarm.cli.stacks.commands:app",
+    "service": "meshswarm.cli.services.commands:app",
+    "job": "meshswarm.cli.jobs.commands:app",
+    "journal": "meshswarm.cli.cluster.journal:app",
+    "compose": "meshswarm.cli.stacks.compose:app",
+    "config": "meshswarm.cli.configs.commands:app",
+    "secret": "meshswarm.cli.configs.secret:app",
+    "registry": "meshswarm.cli.registries.commands:app",
+    "image": "meshswarm.cli.images.commands:app",
+    "network": "meshswarm.cli.networks.commands:app",
+    "volume": "meshswarm.cli.volumes.commands:app",
     "entry": "meshswarm.cli.entry.commands:app",
-    "alert": "meshswarm.cli.alert.commands:app",
+    "alert": "meshswarm.cli.alerts.commands:app",
     "import": "meshswarm.cli.swarm_import.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.options import Options, options_of
-from meshswarm.cli.output import is_terminal, terminal_width
+from meshswarm.cli.terminal.options import Options, options_of
+from meshswarm.cli.terminal.output import is_terminal, terminal_width
 from meshswarm.errors import NotFound
 
 WIDTH = 80

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from operator import itemgetter
 
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.loop_turns import Turns
+from meshswarm.pacing.loop_turns import Turns
 from meshswarm.store.view import Key, Table, View
 
 ALL = frozenset(Table)

@@ -11,23 +11,23 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.change_feed import Watch
-from meshswarm.cluster.last_heard import LastHeard
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.decide import DECISIVE, Decision, decide
-from meshswarm.control.node_events import leads, node_events
+from meshswarm.control.nodes.events import leads, node_events
 from meshswarm.control.pacing import Pacing, is_light
 from meshswarm.control.pass_cache import Kept
-from meshswarm.control.rebalance import Rounds
+from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId, ServiceId, Term
 from meshswarm.store.commands import Batch, Simple
-from meshswarm.store.node_commands import RecordNodeEvent
+from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import Key, Table, View
 
 if TYPE_CHECKING:  # a forecast runs this loop without a log and its disk
-    from meshswarm.cluster.driver import Driver
-    from meshswarm.cluster.proposals import Proposals
+    from meshswarm.cluster.consensus.driver import Driver
+    from meshswarm.cluster.consensus.proposals import Proposals
 
 log = logging.getLogger("meshswarm.control")
 

@@ -9,41 +9,41 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm import codec
-from meshswarm.cluster import wire
-from meshswarm.cluster.agent_sessions import AgentSessions
-from meshswarm.cluster.awake_clock import AwakeClock
-from meshswarm.cluster.backup.serving import BackupSource
+from meshswarm.cluster.agents.awake_clock import AwakeClock
+from meshswarm.cluster.agents.last_heard import LastHeard
+from meshswarm.cluster.agents.relay import Relay
+from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.change_feed import ChangeFeed
+from meshswarm.cluster.clients.history import History
+from meshswarm.cluster.clients.http_access import HttpAccess
+from meshswarm.cluster.clients.http_tunnels import HttpTunnels
+from meshswarm.cluster.clients.rpc_handlers import RpcHandlers
+from meshswarm.cluster.consensus import wire
+from meshswarm.cluster.consensus.divergence import Divergence
+from meshswarm.cluster.consensus.divergence_note import refuse_diverged
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.control_loop import ControlLoop
-from meshswarm.cluster.data_protection import DataProtection
-from meshswarm.cluster.divergence import Divergence
-from meshswarm.cluster.divergence_note import refuse_diverged
-from meshswarm.cluster.driver import Driver
-from meshswarm.cluster.epochs import Epochs, named
-from meshswarm.cluster.history import History
-from meshswarm.cluster.http_access import HttpAccess
-from meshswarm.cluster.http_tunnels import HttpTunnels
-from meshswarm.cluster.joining import Joining
 from meshswarm.cluster.journal.journal import Journal, Recovered
-from meshswarm.cluster.last_heard import LastHeard
-from meshswarm.cluster.member_changes import MemberChanges
-from meshswarm.cluster.membership import Membership
-from meshswarm.cluster.outdated_data import note_outdated, set_outdated_aside
-from meshswarm.cluster.proposals import Proposals
-from meshswarm.cluster.reachability import Reachability
+from meshswarm.cluster.keys.data_protection import DataProtection
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.cluster.members.epochs import Epochs, named
+from meshswarm.cluster.members.joining import Joining
+from meshswarm.cluster.members.member_changes import MemberChanges
+from meshswarm.cluster.members.membership import Membership
+from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_aside
+from meshswarm.cluster.members.reachability import Reachability
+from meshswarm.cluster.members.rosters import Rosters
+from meshswarm.cluster.members.upgrade_leader import lead_upgrade
+from meshswarm.cluster.members.version_filter import VersionFilter
 from meshswarm.cluster.recovered_data import epoch_of, log_damage, snapshot_view
-from meshswarm.cluster.relay import Relay
-from meshswarm.cluster.rosters import Rosters
-from meshswarm.cluster.rpc_handlers import RpcHandlers
-from meshswarm.cluster.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.status import manager_status
-from meshswarm.cluster.upgrade_leader import lead_upgrade
-from meshswarm.cluster.version_filter import VersionFilter
-from meshswarm.encryption.data_keys import DataKey
-from meshswarm.encryption.key_file import wrapping_key
 from meshswarm.errors import Unavailable
+from meshswarm.features.backup.leader import BackupSource
+from meshswarm.formats import codec
+from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index, NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
@@ -296,7 +296,7 @@ class ManagerNode:
     ) -> Restored:
         """Open the journal and read its state. This blocks until everything is read.
 
-        `wrapping` encrypts the journal's data keys (`encryption.key_file`).
+        `wrapping` encrypts the journal's data keys (`formats.encryption.key_file`).
         Call this before opening the endpoint, so that peers do not wait on a connection that does
         not answer yet. Raises `Conflict` or `Corrupt` as `Journal.open` does, and `Corrupt` if this
         manager was stopped because its state had diverged.

@@ -3,7 +3,7 @@
 import logging
 
 from meshswarm.cluster.journal.journal import Journal, Recovered
-from meshswarm.cluster.snapshot_files import here_to_stay, read_slices
+from meshswarm.cluster.snapshots.files import here_to_stay, read_slices
 from meshswarm.raft.confchange import conf_after
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices

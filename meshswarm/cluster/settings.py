@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from meshswarm.control.liveness import LivenessPolicy
+from meshswarm.control.nodes.liveness import LivenessPolicy
 
 
 @frozen(kw_only=True)

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from attrs import asdict
 
 from meshswarm import __version__
-from meshswarm.cluster.agent_sessions import AgentSessions
-from meshswarm.cluster.divergence import Divergence
-from meshswarm.cluster.driver import Driver
+from meshswarm.cluster.agents.sessions import AgentSessions
+from meshswarm.cluster.consensus.divergence import Divergence
+from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.journal.journal import Journal
-from meshswarm.cluster.membership import Membership
+from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
-from meshswarm.control.mass_outage import tell_mass_outage
+from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 
@@ -96,7 +96,8 @@ def _unreached(endpoint: Endpoint, membership: Membership) -> dict[str, str]:
 def _metrics(
     driver: Driver, elections: int, journal: Mapping[str, object], endpoint: Endpoint
 ) -> dict[str, object]:
-    """Return `metrics` of `cluster status -o json`; `cli.cluster_status` explains the keys."""
+    """Return `metrics` of `cluster status -o json`; `cli.cluster.status_tables` explains the
+    keys."""
     timed = driver.metrics
     commit_ms, lag_ms = timed.commit_ms.quantiles(), timed.loop_lag_ms.recent.quantiles()
     return {

@@ -8,28 +8,24 @@ from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
-from meshswarm.compose import (
-    convert,
-    older_forms,
-    profiles,
-    stack_name,
-    value_types,
-    volumes_from,
-    yaml_source,
-)
-from meshswarm.compose.assembly import Assembler, Read
+from meshswarm.compose import stack_name
+from meshswarm.compose.attributes import value_types
+from meshswarm.compose.attributes.located_value import Cursor, Session
 from meshswarm.compose.attributes.table import TABLE
-from meshswarm.compose.build_specs import Build, builds_of
-from meshswarm.compose.cron_services import with_cron_jobs
-from meshswarm.compose.cursor import Cursor, Session
+from meshswarm.compose.convert import profiles, volumes_from
+from meshswarm.compose.convert import stack as convert
+from meshswarm.compose.convert.build_specs import Build, builds_of
+from meshswarm.compose.convert.cron_services import with_cron_jobs
+from meshswarm.compose.convert.files import Content
+from meshswarm.compose.convert.project_files import FilePacker, Look, Taken, Writable, with_files
+from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.files import Content
-from meshswarm.compose.interpolate import Variables, is_clean
 from meshswarm.compose.project import Project, SourceFile, variables_of
-from meshswarm.compose.project_files import FilePacker, Look, Taken, Writable, with_files
+from meshswarm.compose.source import older_forms, yaml_source
+from meshswarm.compose.source.assembly import Assembler, Read
+from meshswarm.compose.source.interpolate import Variables, is_clean
+from meshswarm.compose.source.yaml_source import MAIN, Origin
 from meshswarm.compose.stack_name import normalised
-from meshswarm.compose.volume_backups import with_backups
-from meshswarm.compose.yaml_source import MAIN, Origin
 from meshswarm.model.stack import StackSpec
 
 __all__ = ["Loaded", "check", "load", "load_project", "normalised", "resolved"]

@@ -7,11 +7,11 @@ reads it, so every other file is refused, and its variables are those that were 
 import re
 from collections.abc import Container, Iterator
 
-from meshswarm.compose import yaml_source
+from meshswarm.compose.convert.project_files import Entry
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import Loaded, load_project, resolved
 from meshswarm.compose.project import Project, SourceFile
-from meshswarm.compose.project_files import Entry
+from meshswarm.compose.source import yaml_source
 from meshswarm.errors import Invalid
 
 FILE = "compose.yml"

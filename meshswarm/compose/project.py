@@ -5,10 +5,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
-from meshswarm.compose import dotenv
-from meshswarm.compose.assembly import Read
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.interpolate import Budget, Variables
+from meshswarm.compose.source import dotenv
+from meshswarm.compose.source.assembly import Read
+from meshswarm.compose.source.interpolate import Budget, Variables
 from meshswarm.errors import Invalid, NotFound
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")

@@ -3,12 +3,12 @@
 import posixpath
 import re
 
-from meshswarm.compose import yaml_source
-from meshswarm.compose.assembly import ComposeFile
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.expansion import expanded
-from meshswarm.compose.interpolate import Variables
 from meshswarm.compose.project import Project
+from meshswarm.compose.source import yaml_source
+from meshswarm.compose.source.assembly import ComposeFile
+from meshswarm.compose.source.expansion import expanded
+from meshswarm.compose.source.interpolate import Variables
 
 _STACK_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 _STACK_NAME_RULE = "is made of a-z, 0-9, - and _, and begins with a letter or digit"

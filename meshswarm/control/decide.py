@@ -4,21 +4,21 @@ from collections.abc import Callable, Collection, Iterable
 
 from attrs import evolve, frozen
 
-from meshswarm.control.followers import with_followers
-from meshswarm.control.idle_slots import drained_nodes
-from meshswarm.control.jobs import fire_jobs
-from meshswarm.control.liveness import Liveness, LivenessPolicy
-from meshswarm.control.lost_tasks import give_up_tasks, revisit_replaced
-from meshswarm.control.misplaced_tasks import move_misfits
+from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
-from meshswarm.control.node_states import judge
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.lost_tasks import give_up_tasks, revisit_replaced
+from meshswarm.control.nodes.misplaced_tasks import move_misfits
+from meshswarm.control.nodes.states import judge
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
-from meshswarm.control.reaper import reap
-from meshswarm.control.schedule import explain_waiting, place
-from meshswarm.control.services import reconcile
-from meshswarm.control.transfers import drive_transfers
-from meshswarm.control.volumes import note_volumes, tasks_of_forgotten, was_forgotten
+from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.schedule import explain_waiting, place
+from meshswarm.control.services.idle_slots import drained_nodes
+from meshswarm.control.services.reaper import reap
+from meshswarm.control.services.reconcile import reconcile
+from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
+from meshswarm.control.volumes.transfers import drive_transfers
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.service import Service
 from meshswarm.store.commands import SetNodeState, Simple

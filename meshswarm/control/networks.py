@@ -14,7 +14,7 @@ from meshswarm.model import addresses
 from meshswarm.model.network import Network, NetworkUse
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.view import Key, Table, View
 
 Users = Sequence[tuple[Service, NetworkUse]]

@@ -2,9 +2,9 @@
 
 from attrs import Factory, frozen
 
-from meshswarm.control.idle_slots import IdleSlots
-from meshswarm.control.loads import Loads
-from meshswarm.control.volume_users import VolumeUsers
+from meshswarm.control.scheduling.loads import Loads
+from meshswarm.control.services.idle_slots import IdleSlots
+from meshswarm.control.volumes.users import VolumeUsers
 
 
 @frozen

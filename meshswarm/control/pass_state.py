@@ -5,11 +5,19 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from attrs import evolve
 from immutables import Map
 
-from meshswarm.control.filters import BY_RUNTIME, first_refusal
-from meshswarm.control.idle_slots import GONE, ServiceSlots, drained_nodes
-from meshswarm.control.loads import Load, More, by_node, followed, load_of, more_of, part_of
 from meshswarm.control.pass_cache import Kept
-from meshswarm.control.volume_users import VolumeUsers
+from meshswarm.control.scheduling.filters import BY_RUNTIME, first_refusal
+from meshswarm.control.scheduling.loads import (
+    Load,
+    More,
+    by_node,
+    followed,
+    load_of,
+    more_of,
+    part_of,
+)
+from meshswarm.control.services.idle_slots import GONE, ServiceSlots, drained_nodes
+from meshswarm.control.volumes.users import VolumeUsers
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.job import FireVerdict
@@ -27,7 +35,7 @@ from meshswarm.store.commands import (
     Simple,
 )
 from meshswarm.store.handlers.placements import place_tasks
-from meshswarm.store.job_commands import DecideFire
+from meshswarm.store.topics.jobs import DecideFire
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Key, Table, View
 

@@ -10,8 +10,8 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
-from meshswarm.codec import Undecodable
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, NotFound, Unavailable
+from meshswarm.formats.codec import Undecodable
 from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import BadFrame, Message, Type, decode
 from meshswarm.mesh.incoming_calls import IncomingCalls

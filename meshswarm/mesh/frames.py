@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from attrs import frozen
 
-from meshswarm import codec
 from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.peers import Lane

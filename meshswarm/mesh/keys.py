@@ -10,8 +10,8 @@ from attrs import field, frozen
 from zmq.utils import z85
 
 from meshswarm.errors import Conflict, Corrupt, Denied, MeshswarmError, NotFound
+from meshswarm.formats.toml_schema import decoded
 from meshswarm.ids import NodeId, node_id_of
-from meshswarm.toml_schema import decoded
 
 FILE_BYTES_MAX = 4096
 """A larger file is not a key file."""

@@ -4,8 +4,8 @@ import re
 
 from attrs import evolve
 
-from meshswarm import cron
 from meshswarm.errors import Invalid
+from meshswarm.formats import cron
 from meshswarm.model.job import Concurrency, JobSpec, MissedFires, Schedule
 from meshswarm.model.service import Mode, RestartCondition, ServiceSpec
 

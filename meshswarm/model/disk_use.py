@@ -67,7 +67,8 @@ class Item:
 
     @property
     def is_cluster_image(self) -> bool:
-        """Return whether the image came over the mesh. `agent.images` removes such images."""
+        """Return whether the image came over the mesh. `features.images.agent` removes such
+        images."""
         return any(name.startswith(f"{OWN_REGISTRY}/") for name in self.names)
 
     @property

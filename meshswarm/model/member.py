@@ -28,7 +28,8 @@ class Member:
     """Derived from the public key."""
     name: str
     role: MemberRole
-    """The role that the member is meant to have. `cluster.member_changes` makes Raft follow."""
+    """The role that the member is meant to have. `cluster.members.member_changes` makes Raft
+    follow."""
     public_key: bytes
     """40 bytes of Z85."""
     address: str = ""

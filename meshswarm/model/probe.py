@@ -7,7 +7,7 @@ from enum import Enum
 from attrs import Factory, field, frozen
 from attrs.validators import ge, gt
 
-from meshswarm import codec
+from meshswarm.formats import codec
 
 
 class ProbeKind(Enum):

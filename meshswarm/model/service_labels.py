@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
-from meshswarm import placeholders
+from meshswarm.formats import placeholders
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount
 

@@ -6,12 +6,12 @@ from functools import cached_property
 
 from attrs import Factory, frozen
 
+from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
-from meshswarm.placeholders import partly_filled
 from meshswarm.store.view import View
 
 _SHORT_ID = 12

@@ -10,9 +10,9 @@ from typing import Any
 from attrs import Factory, evolve, frozen
 from immutables import Map
 
-from meshswarm import codec
 from meshswarm.entry.labels import Labelled
 from meshswarm.entry.services import goes_to_zero, served_labels
+from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Node, NodeState

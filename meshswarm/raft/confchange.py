@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import assert_never
 
-from meshswarm import codec
+from meshswarm.formats import codec
 from meshswarm.raft.errors import ConfChangeRefused
 from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState, Entry, EntryKind
 

@@ -82,7 +82,7 @@ class ConfState:
     unknown."""
     epoch: int = 0
     """Grows with each recovery from a lost quorum. Members of different epochs have different
-    histories, so they must never talk to each other (`cluster.epochs`)."""
+    histories, so they must never talk to each other (`cluster.members.epochs`)."""
 
     @property
     def members(self) -> tuple[NodeId, ...]:

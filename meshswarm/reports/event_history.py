@@ -10,8 +10,8 @@ from typing import TypeVar
 
 from attrs import evolve, frozen
 
-from meshswarm.control.lost_tasks import why_lost
-from meshswarm.control.node_events import FORGOT, LEADER
+from meshswarm.control.nodes.events import FORGOT, LEADER
+from meshswarm.control.nodes.lost_tasks import why_lost
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
@@ -22,7 +22,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.pool_events import pool_events
-from meshswarm.reports.transfer_events import transfer_events
+from meshswarm.reports.volume_transfer_events import transfer_events
 from meshswarm.reports.wording import instant, is_restarting, node_name
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View

@@ -10,8 +10,8 @@ from typing import cast
 
 from attrs import evolve, frozen
 
-from meshswarm.codec import Undecodable
 from meshswarm.errors import Conflict, MeshswarmError, SessionExpired
+from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, Term
 from meshswarm.store.command_registry import REGISTRY, Result
 from meshswarm.store.commands import Batch, Command, Group, Simple, decode_command

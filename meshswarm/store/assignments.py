@@ -5,13 +5,13 @@ from itertools import chain
 
 from attrs import evolve, frozen
 
-from meshswarm import codec
+from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, TaskId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.store.commands import RegisterNode
+from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Key, Table, View, task_order
-from meshswarm.store.volume_rows import kept_for
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""

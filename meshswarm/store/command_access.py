@@ -18,22 +18,20 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
-from meshswarm.store import (
-    commands,
-    docker_commands,
-    image_commands,
-    job_commands,
-    registry_commands,
-    transfer_commands,
-    volume_commands,
-)
+from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
 from meshswarm.store.handlers.files import services_using
-from meshswarm.store.transfer_rows import tasks_using
+from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.lookups.volumes import name_for
+from meshswarm.store.topics import docker_objects as docker_commands
+from meshswarm.store.topics import images as image_commands
+from meshswarm.store.topics import jobs as job_commands
+from meshswarm.store.topics import registries as registry_commands
+from meshswarm.store.topics import volume_transfers as transfer_commands
+from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import name_for
 
 
 @frozen

@@ -5,7 +5,7 @@ from functools import cache
 from itertools import groupby
 from typing import Any, get_args, get_type_hints
 
-from meshswarm import codec
+from meshswarm.formats import codec
 
 Maker = Callable[[Mapping[str, Sequence[Any]]], list[Any] | None]
 """Makes commands of one class from the values of each attribute, or returns None if it cannot."""

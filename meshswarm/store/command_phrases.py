@@ -11,9 +11,9 @@ from attrs import frozen
 
 from meshswarm.model.service import Mode
 from meshswarm.store import commands
-from meshswarm.store.job_commands import SetRun
-from meshswarm.store.member_commands import PutClientKey
-from meshswarm.store.node_commands import RecordNodeEvent
+from meshswarm.store.topics.jobs import SetRun
+from meshswarm.store.topics.members import PutClientKey
+from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import View
 
 LISTED = 3

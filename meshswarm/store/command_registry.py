@@ -10,26 +10,8 @@ from attrs import frozen
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.access import AccessRole
-from meshswarm.store import (
-    alert_commands,
-    autoscale_commands,
-    commands,
-    credential_commands,
-    docker_commands,
-    docker_swarm_commands,
-    entry_commands,
-    image_commands,
-    job_commands,
-    lock_commands,
-    member_commands,
-    network_commands,
-    node_commands,
-    pool_commands,
-    registry_commands,
-    transfer_commands,
-    volume_commands,
-)
 from meshswarm.store import command_phrases as say
+from meshswarm.store import commands
 from meshswarm.store.handlers import (
     agents,
     alerts,
@@ -52,10 +34,26 @@ from meshswarm.store.handlers import (
     restored,
     rollouts,
     runs,
-    transfers,
-    users,
     volumes,
 )
+from meshswarm.store.handlers import services as users
+from meshswarm.store.handlers import volume_transfers as transfers
+from meshswarm.store.topics import alerts as alert_commands
+from meshswarm.store.topics import autoscale as autoscale_commands
+from meshswarm.store.topics import credentials as credential_commands
+from meshswarm.store.topics import docker_objects as docker_commands
+from meshswarm.store.topics import docker_swarm as docker_swarm_commands
+from meshswarm.store.topics import entry as entry_commands
+from meshswarm.store.topics import images as image_commands
+from meshswarm.store.topics import jobs as job_commands
+from meshswarm.store.topics import locks as lock_commands
+from meshswarm.store.topics import members as member_commands
+from meshswarm.store.topics import networks as network_commands
+from meshswarm.store.topics import nodes as node_commands
+from meshswarm.store.topics import pools as pool_commands
+from meshswarm.store.topics import registries as registry_commands
+from meshswarm.store.topics import volume_transfers as transfer_commands
+from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 

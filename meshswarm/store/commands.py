@@ -14,9 +14,9 @@ from typing import Any
 
 from attrs import Factory, field, frozen
 
-from meshswarm import codec
+from meshswarm.formats import codec
+from meshswarm.formats.making import maker
 from meshswarm.ids import NodeId, ServiceId, TaskId, Version
-from meshswarm.making import maker
 from meshswarm.model.file import FileKind
 from meshswarm.model.node import Availability, NodeDescription, NodeRole, NodeState
 from meshswarm.model.resources import DeviceGrant
@@ -25,7 +25,8 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState, Reason, TaskStatus
 from meshswarm.store.command_lists import Makers, register_sequence, write_commands
-from meshswarm.store.job_commands import (
+from meshswarm.store.topics.all_topics import TopicCommand
+from meshswarm.store.topics.jobs import (
     CancelRun,
     DecideFire,
     ForgetRun,
@@ -36,7 +37,6 @@ from meshswarm.store.job_commands import (
     RunJob,
     SetRun,
 )
-from meshswarm.store.topic_commands import TopicCommand
 
 # --- users ------------------------------------------------------------------------------------
 

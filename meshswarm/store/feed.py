@@ -10,8 +10,8 @@ from itertools import chain, islice
 from attrs import frozen
 from immutables import Map
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling

@@ -7,9 +7,9 @@ import struct
 
 from attrs import frozen
 
-from meshswarm import codec
+from meshswarm.formats import codec
+from meshswarm.formats.making import maker
 from meshswarm.ids import ClientId, Index
-from meshswarm.making import maker
 
 CLIENT_CHARACTERS_MAX = 100
 """The longest client id. Ids are part of the state, and their encoded form is cached."""

@@ -5,11 +5,11 @@ from itertools import chain
 
 from attrs import Factory, astuple, field, frozen
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
 from meshswarm.errors import MeshswarmError, from_wire
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
+from meshswarm.formats.making import maker
 from meshswarm.ids import ClientId, Index
-from meshswarm.making import maker
 
 _FOUR_ITEMS = codec.array_head(4)
 

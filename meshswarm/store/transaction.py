@@ -9,8 +9,8 @@ import attrs
 from attrs import evolve
 from immutables import Map
 
+from meshswarm.formats.making import maker
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.making import maker
 from meshswarm.model.config import Config
 from meshswarm.model.file import KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.job import Job, Run

@@ -3,8 +3,8 @@
 All managers apply the same log. If one of them did not know a command, an attribute or a member of
 an enumeration, it would refuse a command that the others carry out, and their states would differ.
 So managers keep new parts out of the log until all of them know these parts
-(`cluster.version_filter`). A user's command that needs one is refused with the name of the host to
-upgrade. From the proposals of controllers and agents, new parts are left out.
+(`cluster.members.version_filter`). A user's command that needs one is refused with the name of the
+host to upgrade. From the proposals of controllers and agents, new parts are left out.
 
 When you add a command, an attribute, a member or a table, list it in `news`. Never change the
 result of an existing command, not even the text of a refusal: the state contains it.

@@ -35,7 +35,7 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
-from meshswarm.store.lookup import by_prefix, meant
+from meshswarm.store.lookups.names import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
 from meshswarm.store.tables import PlainRow as PlainRow

@@ -6,7 +6,7 @@ from typing import Any, get_args
 
 from immutables import Map
 
-from meshswarm import codec
+from meshswarm.formats import codec
 from meshswarm.ids import Index, Term, Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import KeptFile, Secret, SecretsKey

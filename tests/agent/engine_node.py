@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-from meshswarm.agent.state_file import MemoryFile
+from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.model.service import RuntimeKind, TaskSpec

@@ -11,8 +11,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import ClassVar
 
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.runtimes.interface import Pipe, Runtime
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import TaskId

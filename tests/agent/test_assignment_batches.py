@@ -10,9 +10,9 @@ from meshswarm.agent.assignment_batches import found_meanwhile, parts_of
 from meshswarm.agent.records_by_slot import Slots
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.ids import TaskId
-from meshswarm.loop_turns import Turns
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.task import DesiredState, TaskState
+from meshswarm.pacing.loop_turns import Turns
 from meshswarm.store.assignments import AssignmentChange
 from tests.agent.assignments import assignment, full, spec, upsert
 from tests.agent.test_supervisor import Rig

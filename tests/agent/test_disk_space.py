@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.disks.space import Disk, DiskLow, DiskSpace
+from meshswarm.agent.disk_space import Disk, DiskLow, DiskSpace
 from meshswarm.agent.settings import AgentSettings
 
 GIB = 1 << 30

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.files_dir import IN_MEMORY, file_system_of, home_of
+from meshswarm.agent.files.files_dir import IN_MEMORY, file_system_of, home_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.task_record import Exit
 from meshswarm.ids import TaskId

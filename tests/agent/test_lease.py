@@ -5,13 +5,13 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.agent import plan
-from meshswarm.agent.last_contact import ContactFile, boot_ms
 from meshswarm.agent.lease import MAX_SENT, Lease
+from meshswarm.agent.saved.last_contact import ContactFile, boot_ms
 from meshswarm.agent.task_record import Failure, Remove, Report, Silence, Start, Step, Stop, Wait
 from meshswarm.ids import TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from tests.agent.assignments import assignment, full, spec, upsert
-from tests.agent.probing import running
+from tests.agent.probes.probing import running
 from tests.agent.toy import Toy
 
 T1 = TaskId("t1")

@@ -9,7 +9,7 @@ import pytest
 
 from meshswarm.agent import part_restarts
 from meshswarm.agent.part_restarts import keep_up
-from meshswarm.agent.probe_runner import ProbeRunner
+from meshswarm.agent.probes.runner import ProbeRunner
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import Executed
 from meshswarm.agent.task_record import Held, Probed, TaskRecord

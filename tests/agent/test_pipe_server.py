@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from meshswarm import codec
-from meshswarm.agent.pipe_server import INPUT, MAX_PIPES, METHOD, PipeServer
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.fake_pipe import FakePipe
-from meshswarm.agent.stats import host_busy_ns, host_memory, measured, serve_stats
+from meshswarm.agent.serving.pipe_server import INPUT, MAX_PIPES, METHOD, PipeServer
+from meshswarm.agent.serving.stats import host_busy_ns, host_memory, measured, serve_stats
 from meshswarm.answers import TaskStats
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import TaskId
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, PeerRole
@@ -84,7 +84,7 @@ async def test_output_and_exit_come_as_chunks_and_input_by_calls() -> None:
 async def test_input_that_finds_no_room_is_to_be_sent_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("meshswarm.agent.pipe_server.ROOM_S", 0.0)
+    monkeypatch.setattr("meshswarm.agent.serving.pipe_server.ROOM_S", 0.0)
     monkeypatch.setattr(FakePipe, "room", lambda _: asyncio.Event().wait())
     async with desk() as at, at.pipe():
         assert Reply(False) == await at.put(b"hello")

@@ -3,8 +3,9 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent import plan, probes, statuses
-from meshswarm.agent.probes import Checked
+from meshswarm.agent import plan, statuses
+from meshswarm.agent.probes import verdicts as probes
+from meshswarm.agent.probes.verdicts import Checked
 from meshswarm.agent.task_record import Probed, Said, Stop, TaskRecord, Wait
 from meshswarm.errors import Unavailable
 from meshswarm.ids import TaskId

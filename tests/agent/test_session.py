@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.agent import manager_choice
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.agent.session import KEY_REFUSED
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.control.liveness import LivenessPolicy
+from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.errors import Conflict, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, Index, NodeId, TaskId
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint

@@ -5,16 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.files_dir import FilesRoot, home_of
+from meshswarm.agent.files.files_dir import FilesRoot, home_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process.runtime import root_of
 from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir
-from meshswarm.agent.state_file import MemoryFile
-from meshswarm.agent.state_keys import LockableKeys, StateKeys
+from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
 from meshswarm.agent.task_record import TaskRecord
-from meshswarm.encryption.data_keys import DataKey
-from meshswarm.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.errors import Denied
+from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.ids import ClusterId, TaskId
 from tests.agent.assignments import NODE, assignment, spec
 
@@ -115,7 +115,7 @@ def test_without_a_place_in_memory_nothing_is_locked(
 ) -> None:
     keys = opened(tmp_path)
     save(tmp_path, keys)
-    monkeypatch.setattr("meshswarm.agent.files_dir.file_system_of", lambda _: "ext4")
+    monkeypatch.setattr("meshswarm.agent.files.files_dir.file_system_of", lambda _: "ext4")
     with pytest.raises(RuntimeFailure, match="files_dir to a directory on a tmpfs"):
         keys.follow(is_locked=True)
     assert ([WANTED], WANTED) == saved(tmp_path, opened(tmp_path))

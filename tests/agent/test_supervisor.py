@@ -9,16 +9,16 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm import codec
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import LogLine
-from meshswarm.agent.state_file import Memory, MemoryFile
+from meshswarm.agent.saved.state_file import Memory, MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import Exit, Held, HeldState, TaskRecord
 from meshswarm.errors import Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, Index, NodeId, TaskId
 from meshswarm.model.file import FileUse
 from meshswarm.model.service import RuntimeKind
@@ -414,7 +414,7 @@ def test_what_is_written_is_the_memory_encoded_only_where_it_changed(tmp_path: P
 def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, pauses) -> None:
     slept: list[float] = []
     clock = SimpleNamespace(perf_counter=lambda: 0.0, sleep=slept.append)
-    monkeypatch.setattr("meshswarm.thread_pace.time", clock)
+    monkeypatch.setattr("meshswarm.pacing.thread_pace.time", clock)
     task_ids = [TaskId(f"t{number}") for number in range(count)]
     records = {one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids}
     data = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE).encoded(records)

@@ -3,7 +3,7 @@
 import json
 
 from meshswarm.store.commands import PutConfig, RemoveService, ScaleService
-from meshswarm.store.job_commands import RunJob
+from meshswarm.store.topics.jobs import RunJob
 from tests.api.test_docker_objects import WEB, api, refused
 from tests.support.managers import idle_service
 

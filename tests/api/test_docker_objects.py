@@ -11,7 +11,7 @@ from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.task import TaskState
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
-from meshswarm.store.docker_commands import ReleaseFile
+from meshswarm.store.topics.docker_objects import ReleaseFile
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then, with_task
 from tests.support.http_api import on_socket, serving

@@ -5,7 +5,6 @@ from copy import deepcopy
 import pytest
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.api.docker.bodies import conformed
 from meshswarm.api.docker.service_rows import service_row
 from meshswarm.api.docker.specs import changes
@@ -14,6 +13,7 @@ from meshswarm.api.docker.specs.shape import SECOND, SERVICE, with_defaults
 from meshswarm.api.docker.swarm_networks import declaration
 from meshswarm.api.exchange import Unsupported
 from meshswarm.errors import Invalid
+from meshswarm.formats import codec
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.network import NetworkMode, NetworkUse, Port
@@ -23,7 +23,7 @@ from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
 from meshswarm.model.service import HealthCheck, ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PauseRollout, PutConfig, PutService, RemoveService
-from meshswarm.store.docker_commands import DeclareNetwork, PostService
+from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService
 from tests.support.fake_cluster import cluster_of, service, then
 
 VIEW = then(

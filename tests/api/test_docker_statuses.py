@@ -10,8 +10,8 @@ from itertools import count
 
 import pytest
 
-from meshswarm import placeholders
 from meshswarm.api.docker.specs import templates
+from meshswarm.formats import placeholders
 from meshswarm.model.service import Comparison, Constraint
 from tests.api.test_docker_objects import api
 

@@ -4,18 +4,18 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm import pasted_line
 from meshswarm.api.backend import LOCAL_ADMIN
-from meshswarm.cluster.data_protection import key_id_of
-from meshswarm.control.liveness import LivenessPolicy
+from meshswarm.cluster.keys.data_protection import key_id_of
+from meshswarm.cluster.members.join_token import token_in
+from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.formats import pasted_line
 from meshswarm.ids import node_id_of
-from meshswarm.join_token import token_in
 from meshswarm.mesh import keys
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import PutConfig, RegisterNode, RemoveService
-from meshswarm.store.lock_commands import LockCluster
-from meshswarm.store.member_commands import ImportMembers, NewMember
+from meshswarm.store.topics.locks import LockCluster
+from meshswarm.store.topics.members import ImportMembers, NewMember
 from tests.support.http_api import on_socket, serving
 from tests.support.managers import FAST, idle_service, managers, until
 from tests.support.patience import PATIENCE_S

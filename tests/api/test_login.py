@@ -14,8 +14,8 @@ from meshswarm.api import health
 from meshswarm.api.access import caller_of
 from meshswarm.model.access import Access, AccessRole, Need
 from meshswarm.model.credential import SESSION_MS, CredentialKind, credential_id, digest_of
-from meshswarm.store.credential_commands import EndCredentials
-from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from meshswarm.store.topics.credentials import EndCredentials
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from tests.support.browser import browsing
 from tests.support.http_api import (
     free_address,

@@ -18,7 +18,7 @@ from meshswarm.model.node import NodeDescription, NodeRole, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutService, RegisterNode
-from meshswarm.store.job_commands import RunJob
+from meshswarm.store.topics.jobs import RunJob
 from tests.support.builders import NOW_MS, commit, node, service, task, view
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.jobs import MINUTE, START_MS, JobCluster, job_spec

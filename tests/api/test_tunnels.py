@@ -13,15 +13,15 @@ from starlette.routing import Route
 
 from meshswarm.api import health
 from meshswarm.api.access import caller_of
-from meshswarm.cli import credential_calls
-from meshswarm.cli.http_forwarding import Forwarder, listening
+from meshswarm.cli.clients import credential_calls
+from meshswarm.cli.dashboard.http_forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.mesh import keys
 from meshswarm.mesh.links import Link
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
-from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from tests.support.browser import browsing
 from tests.support.http_api import new_client, new_secret, serving
 from tests.support.managers import Managers, managers

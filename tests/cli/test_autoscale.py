@@ -7,18 +7,18 @@ from attrs import evolve
 
 from meshswarm.cli.autoscale.load_file import assumptions, load_changes
 from meshswarm.cli.main import main
-from meshswarm.control.autoscale.needs import History
-from meshswarm.control.autoscale.rule import decide
-from meshswarm.control.autoscale.status import Status
-from meshswarm.control.autoscale.supply import supply_of
+from meshswarm.features.autoscale.decide.needs import History
+from meshswarm.features.autoscale.decide.rule import decide
+from meshswarm.features.autoscale.decide.status import Status
+from meshswarm.features.autoscale.decide.supply import supply_of
+from meshswarm.forecast.load_forecast import Load
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Target
 from meshswarm.model.placement import Placement
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import changes, past
-from meshswarm.sim.load_forecast import Load
-from meshswarm.store.autoscale_commands import StepReplicas
 from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.handlers.autoscale import scaling_of
+from meshswarm.store.topics.autoscale import StepReplicas
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, managers, stack, then, with_task
 

@@ -12,12 +12,12 @@ from typing import Any, cast
 
 import pytest
 
-from meshswarm import codec
 from meshswarm.cli.main import main
 from meshswarm.client import Client
-from meshswarm.cluster.backup.file import Contents, Ending
-from meshswarm.cluster.state_hash import DIGEST_BYTES
+from meshswarm.cluster.consensus.state_hash import DIGEST_BYTES
 from meshswarm.errors import Unavailable
+from meshswarm.features.backup.file import Contents, Ending
+from meshswarm.formats import codec
 from meshswarm.ids import ClusterId
 from meshswarm.mesh.requests import Chunk
 from meshswarm.store.view_encoding import view_slices
@@ -105,7 +105,7 @@ def test_a_backup_goes_to_standard_output_but_not_to_a_terminal(
 def test_without_a_terminal_the_passphrase_must_come_from_elsewhere(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshswarm.cli.backup_secret._has_terminal", lambda: False)
+    monkeypatch.setattr("meshswarm.cli.backup.secret._has_terminal", lambda: False)
     source = Source()
     assert run("b", key="", source=source) == 3
     assert "--passphrase-file FILE" in capsys.readouterr().err

@@ -9,17 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.builds.client_engine import context_variables
-from meshswarm.agent.builds.logins import logins_for
 from meshswarm.cli.builds import buildx
 from meshswarm.cli.builds.context import dockerfile_of, pack
 from meshswarm.cli.builds.dockerfile import images_in, renamed
 from meshswarm.cli.builds.dockerignore import Ignored
 from meshswarm.cli.builds.order import in_order, platform_for
-from meshswarm.cli.project import load_stack
-from meshswarm.compose.build_specs import Build
+from meshswarm.cli.stacks.project import load_stack
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.builds.agent.client_engine import context_variables
+from meshswarm.features.builds.agent.logins import logins_for
 from tests.support.build_projects import write
 
 

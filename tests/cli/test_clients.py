@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli.context_line import context_of
+from meshswarm.cli.contexts.line import context_of
 from meshswarm.cli.main import main
+from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.ids import node_id_of
 from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import MemberRole
 from meshswarm.model.roster import KnownManager
-from meshswarm.pasted_line import CONTEXT, decode
-from meshswarm.store.member_commands import ImportMembers, NewMember, PutClientKey
+from meshswarm.store.topics.members import ImportMembers, NewMember, PutClientKey
 from tests.support.fake_cluster import FakeClient, cluster_of, then
 
 Capture = pytest.CaptureFixture[str]

@@ -16,7 +16,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.runtimes.procfs import mark_of, send
-from meshswarm.cli.context_files import dev_context
+from meshswarm.cli.contexts.files import dev_context
 from meshswarm.cli.dev import engine, layout, processes
 from meshswarm.cli.dev.cluster import cost_of_losing_leader
 from meshswarm.cli.dev.layout import Layout

@@ -25,15 +25,15 @@ from meshswarm.cli.doctor.host_facts import (
     PortUser,
 )
 from meshswarm.cli.main import main
-from meshswarm.datadir import DataDir
 from meshswarm.errors import Denied, NotFound
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh import keys
 from meshswarm.mesh.name_resolution import Found
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import KnownManager, Roster
-from meshswarm.node_start import StoredRoster
-from meshswarm.roster_file import RosterFile
+from meshswarm.node.datadir import DataDir
+from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import StoredRoster
 from meshswarm.settings import load_settings
 from tests.support.fake_cluster import FakeClient, cluster_of, managers
 from tests.support.fake_engine import FakeEngine
@@ -50,10 +50,10 @@ def _own_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     engine = f"unix://{tmp_path}/engine.sock"
     monkeypatch.setenv("DOCKER_HOST", engine)
     monkeypatch.setattr("meshswarm.cli.doctor.gather_engine.USUAL", engine)  # without a variable
-    monkeypatch.setattr("meshswarm.agent.runtimes.docker.clients.USUAL_SOCKET", engine)
+    monkeypatch.setattr("meshswarm.agent.runtimes.docker.engine.clients.USUAL_SOCKET", engine)
     monkeypatch.setenv("MESHSWARM_NODE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
-    monkeypatch.setattr("meshswarm.cli.context_files.SYSTEM_CONTEXT", tmp_path / "client.toml")
+    monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", tmp_path / "client.toml")
     monkeypatch.setattr("meshswarm.cli.doctor.command.SETTINGS", tmp_path / "node.toml")
     monkeypatch.setattr(gathering, "DATA_DIR", tmp_path / "data")
 
@@ -253,7 +253,7 @@ def test_a_client_learns_about_the_cluster_alone(capsys: Capture) -> None:
 
 
 def test_a_manager_that_has_just_left_is_not_missed(capsys: Capture) -> None:
-    from meshswarm.cli.context_files import state_home
+    from meshswarm.cli.contexts.files import state_home
 
     known = state_home() / "managers" / "cluster"
     known.parent.mkdir(parents=True)
@@ -265,7 +265,7 @@ def test_a_manager_that_has_just_left_is_not_missed(capsys: Capture) -> None:
 
 
 def test_a_chosen_context_that_is_gone_is_a_finding(capsys: Capture) -> None:
-    from meshswarm.cli.context_files import choose
+    from meshswarm.cli.contexts.files import choose
 
     choose("prod")
     assert main(["doctor"]) == 1

@@ -9,14 +9,14 @@ from attrs import evolve
 from typer.main import get_command
 
 from meshswarm.answers import TaskLines
-from meshswarm.cli.complete import complete_service_or_job
 from meshswarm.cli.main import app, main
-from meshswarm.cli.options import Options
+from meshswarm.cli.terminal.complete import complete_service_or_job
+from meshswarm.cli.terminal.options import Options
 from meshswarm.model.job import JobSpec, RunPhase, RunReason, Schedule
 from meshswarm.model.service import Mode, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
-from meshswarm.store.job_commands import RunJob, SetRun
+from meshswarm.store.topics.jobs import RunJob, SetRun
 from meshswarm.store.view import View
 from tests.support.fake_cluster import (
     FakeClient,

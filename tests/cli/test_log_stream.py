@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from meshswarm.answers import TaskLines
-from meshswarm.cli import node_answer
-from meshswarm.cli.log_stream import Line, Settling, _label, chosen_tasks, labels
+from meshswarm.cli.logs.stream import Line, Settling, _label, chosen_tasks, labels
 from meshswarm.cli.main import main
+from meshswarm.cli.tasks import node_answer
 from meshswarm.errors import NotFound
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState
@@ -229,7 +229,7 @@ def test_a_followed_line_waits_a_moment_for_older_ones() -> None:
 
 
 def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshswarm.cli.log_stream.LINES_MAX", 2)
+    monkeypatch.setattr("meshswarm.cli.logs.stream.LINES_MAX", 2)
     (task,) = chosen_tasks(shop(), ["shop_api"])
     lines = Settling(hold_s=float("inf"))
     for at_ms in (3, 1, 2):

@@ -14,10 +14,10 @@ import yaml
 from typer.main import get_command
 
 import meshswarm
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app, main
 from meshswarm.cli.manual import read_pages
-from meshswarm.cli.options import Options
+from meshswarm.cli.terminal.options import Options
 from meshswarm.compose.load import load
 
 ROOT = Path(__file__).parents[2]

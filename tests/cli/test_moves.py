@@ -7,9 +7,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.main import main
-from meshswarm.cli.wait_state import Goal, is_reached, progress
-from meshswarm.control.slot_steps import belongs_on
-from meshswarm.control.why import why
+from meshswarm.cli.services.wait_state import Goal, is_reached, progress
+from meshswarm.control.explain.why import why
+from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
 from meshswarm.model.task import TaskState

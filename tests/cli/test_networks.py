@@ -8,12 +8,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
-from meshswarm.cli.event_history import changes
-from meshswarm.cli.overlay_status import Overlay
+from meshswarm.cli.networks.overlay_status import Overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.reports.event_history import changes
 from meshswarm.store.commands import PutService, PutStack, SetNodeState
 from meshswarm.store.versions import Behind, known_to
 from tests.support.fake_cluster import then

@@ -6,15 +6,14 @@ from functools import partial
 import pytest
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.cli.disks import pruning
 from meshswarm.cli.disks.prune_plan import unused
 from meshswarm.cli.disks.volume_copies import Copies
-from meshswarm.cli.volume_backup.restoring import left_on
-from meshswarm.cluster.node_methods.method import NodeCall
-from meshswarm.cluster.node_methods.table import METHODS
-from meshswarm.control.move_plan import holder_of
+from meshswarm.cli.volume_backups.restoring import left_on
+from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound
+from meshswarm.features.volume_transfers.decide import holder_of
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
@@ -26,15 +25,16 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind
+from meshswarm.node.node_methods import METHODS
 from meshswarm.store.apply import apply_command
-from meshswarm.store.backup_sources import node_with
 from meshswarm.store.commands import PutService, PutStack
-from meshswarm.store.disk_needs import Needs
-from meshswarm.store.transfer_commands import BeginTransfer
+from meshswarm.store.lookups.disks import Needs
+from meshswarm.store.lookups.volume_backups import node_with
+from meshswarm.store.lookups.volumes import RESTORED
+from meshswarm.store.topics.volume_transfers import BeginTransfer
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
-from meshswarm.store.volume_rows import RESTORED
-from tests.control.test_low_disks import two_nodes
+from tests.control.scheduling.test_low_disks import two_nodes
 from tests.support.fake_cluster import then, with_task
 
 N1, N2 = NodeId("idn1"), NodeId("idn2")

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.compose.attributes.reference import markdown
 from meshswarm.compose.attributes.table import TABLE
-from meshswarm.compose.reference import markdown
 from tools.references.pages import GENERATED, renewed
 from tools.references.source import fields_of, keys_of
 

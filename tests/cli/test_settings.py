@@ -11,12 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm import client, node_settings, settings
+from meshswarm import client, settings
 from meshswarm.cli.main import main
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.mesh import keys
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
+from meshswarm.node import part_settings as node_settings
 from meshswarm.settings import Settings, load_client_context, load_settings
 
 NODE_TOML = Path(__file__).parents[2] / "config" / "node.toml"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli import terminal
+from meshswarm.cli.terminal import local_terminal as terminal
 from meshswarm.model.pipe import WindowSize
 
 

@@ -14,14 +14,14 @@ import pytest
 import typer
 from typer.main import get_command
 
-from meshswarm.cli.complete import complete_node, complete_service, complete_task
-from meshswarm.cli.connection import connect, say_which
-from meshswarm.cli.context_files import current, dev_record
+from meshswarm.cli.contexts.connection import connect, say_which
+from meshswarm.cli.contexts.files import current, dev_record
 from meshswarm.cli.dev.layout import Layout, forget, record
 from meshswarm.cli.main import app, main
-from meshswarm.cli.options import Format, Options
-from meshswarm.cli.output import show_document
 from meshswarm.cli.suggestions import ADVICE, OF_OTHERS
+from meshswarm.cli.terminal.complete import complete_node, complete_service, complete_task
+from meshswarm.cli.terminal.options import Format, Options
+from meshswarm.cli.terminal.output import show_document
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.model.task import TaskState
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, with_stack, with_task
@@ -210,7 +210,7 @@ def test_tasks_are_completed_by_service_slot_and_id() -> None:
 
 
 def test_a_prompt_hangs_no_longer_than_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshswarm.cli.complete.PATIENCE_S", 0.0)
+    monkeypatch.setattr("meshswarm.cli.terminal.complete.PATIENCE_S", 0.0)
     client = FakeClient(cluster_of("n1"))
     monkeypatch.setattr(client, "read", lambda *_: asyncio.Event().wait())
     root = typer.Context(get_command(app), obj=Options(connect=client.connect))

@@ -13,7 +13,7 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.store.commands import PutConfig
-from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table
 from tests.support.managers import Managers, managers, until
 

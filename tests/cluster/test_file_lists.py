@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.client import connected
-from meshswarm.cluster import rpc_handlers
+from meshswarm.cluster.clients import rpc_handlers
 from meshswarm.errors import Invalid
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Lane, Peer, PeerRole

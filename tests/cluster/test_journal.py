@@ -17,7 +17,7 @@ from meshswarm.cluster.journal.segments import Log
 from meshswarm.errors import Conflict, Corrupt, NotFound, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import ConfState, HardState
-from tests.cluster.journal_world import (
+from tests.cluster.journal.journal_world import (
     CLUSTER,
     CONF,
     NODE,

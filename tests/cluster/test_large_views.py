@@ -5,7 +5,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.client import connected
-from meshswarm.cluster import rpc_handlers
+from meshswarm.cluster.clients import rpc_handlers
 from meshswarm.mesh import keys
 from meshswarm.mesh.limits import DEFAULT_LIMITS
 from meshswarm.mesh.peers import Lane, Peer, PeerRole

@@ -73,7 +73,7 @@ async def test_each_manager_works_each_entry_out_once(
         worked_out[index, term] += 1
         return apply(view, index=index, term=term, data=data)
 
-    monkeypatch.setattr("meshswarm.cluster.early_apply.apply", counting)
+    monkeypatch.setattr("meshswarm.cluster.consensus.early_apply.apply", counting)
     async with _led(tmp_path) as (cluster, leader):
         assert leader.seat is not None
         for number in range(20):

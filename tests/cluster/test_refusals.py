@@ -10,15 +10,14 @@ from typing import Any, get_args
 import pytest
 from attrs import evolve, frozen
 
-from meshswarm import joining
-from meshswarm.cli.old_state import OldState
+from meshswarm.cli.contexts.old_state import OldState
 from meshswarm.client import Client, connected
-from meshswarm.cluster import wire
-from meshswarm.cluster.agent_sessions import HEARD, REMOVAL
-from meshswarm.cluster.autoscale.autoscaler import Autoscaler
-from meshswarm.cluster.client_needs import NEEDS
+from meshswarm.cluster.agents.sessions import HEARD, REMOVAL
+from meshswarm.cluster.clients.needs import NEEDS
+from meshswarm.cluster.consensus import wire
+from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError
-from meshswarm.join_token import JoinToken
+from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import Type
@@ -30,6 +29,7 @@ from meshswarm.mesh.requests import Reply
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.joining import JoinRequest
 from meshswarm.model.node import NodeRole
+from meshswarm.node import joining
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import (
     Command,
@@ -39,7 +39,7 @@ from meshswarm.store.commands import (
     UpdateNode,
     encode_command,
 )
-from meshswarm.store.member_commands import RemoveMember, RevokeJoinToken
+from meshswarm.store.topics.members import RemoveMember, RevokeJoinToken
 from meshswarm.store.view import Table
 from tests.mesh.meeting import frames_of, name_of, push, stranger
 from tests.support.managers import FAST, Manager, Managers, managers, until

@@ -21,19 +21,19 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm import codec
-from meshswarm.agent.state_file import MemoryFile
-from meshswarm.agent.state_keys import StateKeys
+from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.cli.main import main
 from meshswarm.cluster.journal.renewal import used_keys
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
-from meshswarm.cluster.membership import Membership
-from meshswarm.cluster.secret_encryption import SecretEncryption
+from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
-from meshswarm.datadir import Owner
-from meshswarm.encryption.key_file import KeyFile, wrapping_key
+from meshswarm.formats import codec
+from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.node.datadir import Owner
 from meshswarm.raft.types import EntryKind
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.versions import RELEASE, RELEASES

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from meshswarm.compose.canonical import config_of, for_json
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import Loaded, check, load, resolved
 from meshswarm.compose.project import Asked, find
+from meshswarm.compose.resolved.canonical import config_of, for_json
 from meshswarm.model.service import ServiceSpec
 
 DIRECTORY = "/project"

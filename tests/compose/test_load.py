@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm import codec
 from meshswarm.compose.load import load
 from meshswarm.errors import Invalid
+from meshswarm.formats import codec
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.placement import Affinity, Placement, Strategy
 from meshswarm.model.resources import DeviceRequest, Resources

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.pre_start_spec import spec_of
+from meshswarm.agent.runtimes.docker.containers.pre_start_spec import spec_of
 from meshswarm.compose.load import load
 from meshswarm.compose.project import Asked
 from meshswarm.errors import Invalid

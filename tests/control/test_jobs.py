@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control import jobs as controls
+from meshswarm.control.jobs import fires as controls
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import (
     Concurrency,
@@ -22,12 +22,7 @@ from meshswarm.store.commands import (
     RemoveStack,
 )
 from meshswarm.store.handlers import jobs as stored
-from meshswarm.store.job_commands import (
-    DecideFire,
-    PauseJob,
-    ResumeJob,
-    RunJob,
-)
+from meshswarm.store.topics.jobs import DecideFire, PauseJob, ResumeJob, RunJob
 from meshswarm.store.view import View
 from tests.support.builders import commit, service_spec
 from tests.support.deciding import decided, of_kind

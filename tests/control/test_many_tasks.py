@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.decide import decide
-from meshswarm.control.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_cache import Kept
 from meshswarm.ids import TaskId
 from meshswarm.model.rollout import UpdatePolicy

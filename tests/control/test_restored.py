@@ -1,12 +1,12 @@
 """In a restored cluster, tasks start on the new hosts; those with data of the old ones wait."""
 
-from meshswarm.control.why import why
+from meshswarm.control.explain.why import why
 from meshswarm.ids import node_id_of
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.commands import RegisterNode, SetNodeState
-from meshswarm.store.member_commands import BeginAnew, NewMember
+from meshswarm.store.topics.members import BeginAnew, NewMember
 from tests.support.builders import NOW_MS, commit, node, service, task, view
 from tests.support.deciding import carried_out, decided
 

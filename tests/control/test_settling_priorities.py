@@ -5,8 +5,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
-from meshswarm.control.filters import refusal
-from meshswarm.control.loads import load_of
+from meshswarm.control.scheduling.filters import refusal
+from meshswarm.control.scheduling.loads import load_of
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources

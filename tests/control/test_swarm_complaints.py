@@ -9,12 +9,12 @@ from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import Comparison, Constraint, Mode, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
-from meshswarm.sim.ideal_world import IdealShape, IdealWorld
 from meshswarm.store.commands import PutService, PutStack, RegisterNode, UpdateNode
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service_spec
 from tests.support.model_world import ModelWorld
 from tests.support.shop import NODES, Shop
+from tools.sim.ideal_world import IdealShape, IdealWorld
 
 SSD = Constraint(key="node.labels.disk", comparison=Comparison.EQUAL, value="ssd")
 

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.control.drain import why_here
-from meshswarm.control.rebalance import plan
-from meshswarm.control.why import why
+from meshswarm.control.explain.why import why
+from meshswarm.control.nodes.drain import why_here
+from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.ids import Index, ServiceId, Version
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.placement import Affinity, Placement
@@ -17,8 +17,8 @@ from meshswarm.model.service import Comparison, Constraint, Mode, Service
 from meshswarm.model.task import DesiredState, Fencing, Task, TaskState
 from meshswarm.model.volume import HeldVolumes, LostNode, Mount, MountKind
 from meshswarm.store.commands import CreateTask, LoseTask, RemoveService, SetDesired
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Table, View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 from tests.support.builders import NOW_MS, commit, node, service, task, view
 from tests.support.deciding import carried_out, decided, kinds, of_kind
 

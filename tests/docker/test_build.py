@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.builds.client_engine import ClientEngine
-from meshswarm.agent.builds.engine_build import EngineBuild
 from meshswarm.cli.builds.context import pack
-from meshswarm.cli.project import load_stack
+from meshswarm.cli.stacks.project import load_stack
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.builds.agent.client_engine import ClientEngine
+from meshswarm.features.builds.agent.engine_build import EngineBuild
 from tests.support.build_projects import write
 from tests.support.docker_engine import IMAGE
 

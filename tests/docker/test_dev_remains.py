@@ -5,7 +5,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from meshswarm.agent.runtimes.docker.container_spec import own_labels
+from meshswarm.agent.runtimes.docker.containers.spec import own_labels
 from meshswarm.cli.dev import layout
 from meshswarm.cli.dev.hosts import end_all
 from meshswarm.ids import ClusterId, NodeId

@@ -24,7 +24,7 @@ from meshswarm.model.task import Health, Reason
 from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import NODE, assignment
 from tests.agent.ground import SLEEP, T1, ended, until
-from tests.agent.runtime_contract import RealRuntimeContract
+from tests.agent.runtimes.runtime_contract import RealRuntimeContract
 from tests.docker.ground import HOST, SERVICE, DockerGround, refusal, started
 from tests.support.docker_engine import IMAGE
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.state_file import MemoryFile
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.dependency import Dependency

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.docker.hooks import options_of
+from meshswarm.agent.runtimes.docker.containers.hooks import options_of
 from meshswarm.agent.task_record import Exit
 from meshswarm.errors import Invalid
 from meshswarm.model.volume import Mount, MountKind

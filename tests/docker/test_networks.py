@@ -13,7 +13,7 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.docker import network_choice
 from meshswarm.agent.runtimes.docker import networks as docker_networks
-from meshswarm.agent.runtimes.docker.engine import Engine
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.ids import NodeId, TaskId

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.compose.project_files import Entry, EntryKind, archive_of
+from meshswarm.compose.convert.project_files import Entry, EntryKind, archive_of
 from meshswarm.model.file import FileForm, FileKind, FileUse, Reload
 from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.runtimes.docker import limits, runtime
-from meshswarm.agent.runtimes.docker.clients import Traits
-from meshswarm.agent.runtimes.docker.container_spec import config_of, mount_of
+from meshswarm.agent.runtimes.docker import runtime
+from meshswarm.agent.runtimes.docker.containers import limits
+from meshswarm.agent.runtimes.docker.containers.spec import config_of, mount_of
+from meshswarm.agent.runtimes.docker.engine.clients import Traits
 from meshswarm.agent.runtimes.interface import Executed, RuntimeFailure
 from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse

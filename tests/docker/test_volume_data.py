@@ -11,9 +11,9 @@ import pytest
 
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.agent.volumes.sending import sent, verified
-from meshswarm.agent.volumes.steps import MOVE_LABEL, Step
 from meshswarm.errors import Conflict, NotFound, Unavailable
+from meshswarm.features.volume_transfers.agent.sending import sent, verified
+from meshswarm.features.volume_transfers.agent.steps import MOVE_LABEL, Step
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.docker import cleanup
 from meshswarm.agent.runtimes.docker import runtime as docker
-from meshswarm.agent.runtimes.docker.volumes import differences_of, unnamed
+from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of, unnamed
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState

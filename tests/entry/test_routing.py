@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import full_name, route
 from meshswarm.entry.services import labels_of
-from meshswarm.entry.traefik import service_of
 from meshswarm.errors import Denied
+from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command, PutConfig, PutService, RollBackService
-from meshswarm.store.entry_commands import ConfigureEntry
+from meshswarm.store.topics.entry import ConfigureEntry
 from tests.support.fake_cluster import cluster_of, then
 from tests.support.routed import host, labelled, source, spec
 

@@ -10,9 +10,8 @@ import dns.message
 import dns.rrset
 from attrs import evolve
 
-from meshswarm import codec, pasted_line
-from meshswarm.agent.state_file import Memory
-from meshswarm.cluster import wire
+from meshswarm.agent.saved.state_file import Memory
+from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.journal.records import (
     Head,
     Identity,
@@ -21,7 +20,8 @@ from meshswarm.cluster.journal.records import (
     record_bytes,
     segment_bytes,
 )
-from meshswarm.cluster.snapshot_files import SnapshotName
+from meshswarm.cluster.snapshots.files import SnapshotName
+from meshswarm.formats import codec, pasted_line
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.mesh import keys
 from meshswarm.mesh.frames import Message, Type, encode
@@ -41,7 +41,7 @@ from meshswarm.store.feed import delta_of
 from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.view import Table, View
 from meshswarm.store.view_encoding import encode_view
-from tests.cluster import journal_world
+from tests.cluster.journal import journal_world
 from tests.support import names
 from tests.support.builders import commit, service_spec
 

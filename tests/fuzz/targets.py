@@ -18,19 +18,19 @@ from unittest.mock import patch
 
 import dns.message
 
-from meshswarm import codec, pasted_line
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
-from meshswarm.agent.state_file import MemoryFile
-from meshswarm.cli.context_line import context_of, line_of
-from meshswarm.cluster import snapshot_files as snapshots
-from meshswarm.cluster import wire
+from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.cli.contexts.line import context_of, line_of
+from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.journal import records as records
 from meshswarm.cluster.journal import segments
 from meshswarm.cluster.journal.journal import Recovered
 from meshswarm.cluster.journal.records import Identity
 from meshswarm.cluster.journal.scan import examine
+from meshswarm.cluster.snapshots import files as snapshots
 from meshswarm.compose.load import load
 from meshswarm.errors import Conflict, Corrupt, Invalid, MeshswarmError
+from meshswarm.formats import codec, pasted_line
 from meshswarm.ids import ClusterId, Index, NodeId, TaskId, Term
 from meshswarm.mesh import keys
 from meshswarm.mesh.frames import BadFrame, Type, decode, encode, routing_id_of
@@ -43,7 +43,7 @@ from meshswarm.store.apply import apply
 from meshswarm.store.feed import Delta, follow
 from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.view_encoding import decode_view, encode_view
-from tests.cluster import journal_world
+from tests.cluster.journal import journal_world
 from tests.fuzz.seeds import SNAPSHOT, parts, populated
 from tests.support import names
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from meshswarm.cluster import wire
+from meshswarm.cluster.consensus import wire
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import BadFrame

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.store.commands import PutConfig
 from tests.support.dev import eventually
 from tests.support.hosts import NAMES, hosts_of_one_machine

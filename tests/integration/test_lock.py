@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.encryption.key_file import read_record
-from meshswarm.pasted_line import UNLOCK_KEY, decode
+from meshswarm.formats.encryption.key_file import read_record
+from meshswarm.formats.pasted_line import UNLOCK_KEY, decode
 from tests.support.dev import eventually, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
 from tools.bench.lab import command

@@ -10,8 +10,8 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from meshswarm.join_token import token_in
-from meshswarm.pasted_line import JOIN_TOKEN, decode
+from meshswarm.cluster.members.join_token import token_in
+from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from tests.support.dev import eventually
 from tests.support.http_api import free_address
 from tests.support.joined_nodes import JoinedNodes, joined_nodes

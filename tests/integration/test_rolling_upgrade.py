@@ -1,9 +1,6 @@
 """A cluster of an earlier release is upgraded node by node, while it works."""
 
-import io
-import subprocess
 import sys
-import tarfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,27 +11,15 @@ import pytest
 from meshswarm import __version__
 from tests.support.dev import Dev, eventually, is_alive, process_service
 from tests.support.hosts import NAMES, Hosts, hosts_of_one_machine
+from tests.support.released import released
 
 pytestmark = pytest.mark.slow
 
 COMMITS = {"0.1.0": "66a6157", "0.2.0.dev0": "69b382f", "0.3.0.dev0": "1ccc3a87"}
 
-ROOT = Path(__file__).parents[2]
 
 PATIENT = {"MESHSWARM_LIVENESS_DOWN_MS": "60000"}
 """Release 0.1 replaces the tasks of a node that restarts slowly, as on a busy machine."""
-
-
-def released(directory: Path, commit: str) -> Path:
-    """The source of the release, unpacked into this directory."""
-    archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", commit, "meshswarm"], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip("the history of this repository is not here: git fetch --unshallow")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as source:
-        source.extractall(directory, filter="data")
-    return directory
 
 
 @contextmanager

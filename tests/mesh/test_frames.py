@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm import codec
 from meshswarm.errors import Invalid
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.frames import (
     NUMBER_MAX,

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
 from tests.support.dev import Dev, eventually

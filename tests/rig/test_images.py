@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli.connection import connect
-from meshswarm.cli.image.local_image import LocalImage
+from meshswarm.cli.contexts.connection import connect
+from meshswarm.cli.images.local_image import LocalImage
 from meshswarm.cli.main import main
 from meshswarm.model.image_messages import DAMAGED, TIDY
-from meshswarm.store.image_rows import engine_nodes
+from meshswarm.store.lookups.images import engine_nodes
 from tests.support.dev import eventually
 from tests.support.images import blob_of, put, tar_of
 from tests.support.shop_hosts import PATIENT, Shop, view
@@ -28,7 +28,7 @@ MB = 10**6
 
 DYING_CLIENT = """
 import os, sys
-from meshswarm.cli.image.local_image import LocalImage
+from meshswarm.cli.images.local_image import LocalImage
 from meshswarm.cli.main import main
 read = LocalImage.read
 LocalImage.read = lambda s, b, at, n: os.kill(os.getpid(), 9) if at > 9e6 else read(s, b, at, n)

@@ -11,7 +11,7 @@ import pytest
 from meshswarm.cli.main import main
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeRole
-from meshswarm.store.registry_rows import engine_nodes
+from meshswarm.store.lookups.registries import engine_nodes
 from tests.support.dev import eventually
 from tests.support.registry import HOST, PASSWORDS, USER, Registry
 from tests.support.shop_hosts import view

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshswarm.sim.clock import Clock
+from meshswarm.forecast.clock import Clock
 
 
 @pytest.fixture(autouse=True)

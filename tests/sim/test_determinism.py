@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from meshswarm.sim.run import run
+from tools.sim.run import run
 
 TROUBLE_MS = 10_000
 SEED = ("--seed", "4", "--ms", str(TROUBLE_MS))
@@ -23,7 +23,7 @@ def test_a_seed_repeats_itself_and_no_other() -> None:
 @pytest.mark.parametrize("world", ["bare", "whole", "ideal"])
 def test_a_fresh_interpreter_with_other_hashes_repeats_it(world: str) -> None:
     def digest(hash_seed: str) -> str:
-        command = [sys.executable, "-m", "meshswarm.sim", "--world", world, *SEED]
+        command = [sys.executable, "-m", "tools.sim", "--world", world, *SEED]
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         assert 0 == done.returncode, done.stdout + done.stderr

@@ -8,9 +8,9 @@ import pytest
 from attrs import frozen
 
 from meshswarm.model.rollout import RolloutPhase
-from meshswarm.sim.ideal_faults import IdealFault
-from meshswarm.sim.ideal_run import run
 from tests.sim.mutants import controllers, tasks
+from tools.sim.faults.ideal import IdealFault
+from tools.sim.ideal_run import run
 
 SEEDS = 40
 """Within so many seeds every mistake must show."""

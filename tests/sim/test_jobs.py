@@ -6,7 +6,10 @@ import pytest
 from attrs import evolve
 from immutables import Map
 
-from meshswarm.control import jobs
+from meshswarm.control.jobs import fires as jobs
+from meshswarm.forecast.hosts import WORK
+from meshswarm.forecast.shape import EPOCH_MS, Shape
+from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, JobId, NodeId, ServiceId
 from meshswarm.model.job import Concurrency, JobSpec, Run, RunPhase, Schedule
 from meshswarm.model.service import (
@@ -18,13 +21,10 @@ from meshswarm.model.service import (
     TaskSpec,
 )
 from meshswarm.model.stack import StackSpec
-from meshswarm.sim.hosts import WORK
-from meshswarm.sim.job_checker import MINUTE_MS, JobChecker
-from meshswarm.sim.shape import EPOCH_MS, Shape
-from meshswarm.sim.violation import Violation
-from meshswarm.sim.world import World
 from meshswarm.store.commands import PutStack
 from meshswarm.store.view import Table, View
+from tools.sim.checkers.jobs import MINUTE_MS, JobChecker
+from tools.sim.world import World
 
 FIRST_MS = MINUTE_MS - EPOCH_MS % MINUTE_MS
 """From the beginning of the world to the first full minute."""

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.sim.linearizability import REGISTER, Finding, Model, Operation, State, check
-from meshswarm.sim.register_checker import check_register
+from tools.sim.checkers.linearizability import REGISTER, Finding, Model, Operation, State, check
+from tools.sim.checkers.registers import check_register
 
 Times = tuple[float, float | None]
 

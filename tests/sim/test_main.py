@@ -1,4 +1,4 @@
-"""`python3 -m meshswarm.sim` tells what happened, and how to see it again."""
+"""`python3 -m tools.sim` tells what happened, and how to see it again."""
 
 import sys
 import time
@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from attrs import evolve
 
-from meshswarm.sim import __main__, _batch, run
+from tools.sim import __main__, _batch, run
 
 
 def main(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:

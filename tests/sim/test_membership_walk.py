@@ -7,16 +7,16 @@ from functools import partial
 
 import pytest
 
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.forecast.shape import ELECTION_MS, Shape
+from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
-from meshswarm.join_token import JoinToken
 from meshswarm.model.joining import SECRET_BYTES
 from meshswarm.model.node import NodeRole
-from meshswarm.sim import run
-from meshswarm.sim.shape import ELECTION_MS, Shape
-from meshswarm.sim.trace import Listener
 from meshswarm.store.commands import Command
-from meshswarm.store.member_commands import RemoveMember, SetMemberRole
+from meshswarm.store.topics.members import RemoveMember, SetMemberRole
 from tests.support.joining_world import JoiningWorld, joining_hosts
+from tools.sim import run
 
 GRACE_MS = 2_000
 """How long the tasks of a removed node have to move."""

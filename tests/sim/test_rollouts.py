@@ -7,6 +7,7 @@ import pytest
 from attrs import frozen
 
 from meshswarm.agent.task_record import Exit
+from meshswarm.forecast.shape import Shape
 from meshswarm.ids import NodeId
 from meshswarm.model.rollout import (
     FailureAction,
@@ -17,10 +18,9 @@ from meshswarm.model.rollout import (
 )
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.sim.shape import Shape
-from meshswarm.sim.world import World
 from meshswarm.store.commands import PutStack
 from meshswarm.store.view import View
+from tools.sim.world import World
 
 REPLICAS = 3
 LOOK_MS = 5

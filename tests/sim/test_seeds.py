@@ -5,8 +5,8 @@ CI runs many more (`python3 tools/run.py test --all`); here is what a laptop can
 
 import pytest
 
-from meshswarm.sim.faults import NEEDS_TASKS, Fault
-from meshswarm.sim.run import idle, run
+from tools.sim.faults.drawing import NEEDS_TASKS, Fault
+from tools.sim.run import idle, run
 
 TROUBLE_MS = 20_000
 

@@ -8,21 +8,21 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from meshswarm.cluster.heartbeat_vouching import HeartbeatVouching
-from meshswarm.cluster.last_heard import LastHeard
-from meshswarm.control import lost_tasks
-from meshswarm.control.mass_outage import tell_mass_outage
+from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
+from meshswarm.cluster.agents.last_heard import LastHeard
+from meshswarm.control.nodes import lost_tasks
+from meshswarm.control.nodes.mass_outage import tell_mass_outage
+from meshswarm.forecast.hosts import DISTURBED_MS
+from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
+from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Reason, Task, TaskState
-from meshswarm.sim.hosts import DISTURBED_MS
-from meshswarm.sim.shape import HEARTBEAT_MS, Shape
-from meshswarm.sim.violation import Violation
-from meshswarm.sim.world import World
 from meshswarm.store.commands import PutStack
 from meshswarm.store.view import View
+from tools.sim.world import World
 
 STEP_MS = 50
 LONGEST_MS = 120_000

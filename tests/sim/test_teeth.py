@@ -10,9 +10,9 @@ from collections.abc import Callable
 import pytest
 from attrs import frozen
 
-from meshswarm.sim.faults import Fault
-from meshswarm.sim.run import Result, run
 from tests.sim.mutants import clients, disks, elections, logs, losses, members, tasks
+from tools.sim.faults.drawing import Fault
+from tools.sim.run import Result, run
 
 SEEDS = 60
 """Within so many seeds every mistake must show."""

@@ -7,8 +7,14 @@ from functools import partial
 import pytest
 
 from meshswarm.cluster.journal.files import JournalWrite
-from meshswarm.cluster.snapshot_files import Stored
+from meshswarm.cluster.snapshots.files import Stored
 from meshswarm.errors import OutcomeUnknown, Unavailable
+from meshswarm.forecast.clock import THREAD_MS, Clock, EventLoop
+from meshswarm.forecast.disk import RETRY_MS, Adopt, Disk, Drop
+from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.shape import EPOCH_MS, Shape
+from meshswarm.forecast.trace import Trace
+from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.node import NodeRole
 from meshswarm.raft.types import (
@@ -17,14 +23,8 @@ from meshswarm.raft.types import (
     HardState,
     SnapshotMeta,
 )
-from meshswarm.sim.clock import THREAD_MS, Clock, EventLoop
-from meshswarm.sim.disk import RETRY_MS, Adopt, Disk, Drop
-from meshswarm.sim.hosts import Host
-from meshswarm.sim.network import GIVE_UP_MS, Destination, Network, Stream
-from meshswarm.sim.shape import EPOCH_MS, Shape
-from meshswarm.sim.trace import Trace
-from meshswarm.sim.violation import Violation
-from meshswarm.sim.world import World
+from tools.sim.network import GIVE_UP_MS, Destination, Network, Stream
+from tools.sim.world import World
 
 
 class Echo:

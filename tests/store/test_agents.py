@@ -8,7 +8,7 @@ from meshswarm.model.node import NodeDescription, NodeRole, NodeState
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks, TaskReport
 from meshswarm.store.handlers.agents import MAX_MESSAGE, MAX_RESTART_MS
-from meshswarm.store.node_commands import AnnounceRestart
+from meshswarm.store.topics.nodes import AnnounceRestart
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, commit, node, service, task, view
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
 
-from meshswarm import codec
+from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, Term
 from meshswarm.store.apply import Applied, advance, apply
 from meshswarm.store.command_text import MAX_LENGTH, in_words

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm import codec
+from meshswarm.formats import codec
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.assignments import (

@@ -7,9 +7,9 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.autoscale import KEPT_STEPS, Autoscale, Step, StepReason
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
-from meshswarm.store.autoscale_commands import StepReplicas
 from meshswarm.store.commands import PutService, PutStack, RemoveService, ScaleService
 from meshswarm.store.handlers.autoscale import scaling_of
+from meshswarm.store.topics.autoscale import StepReplicas
 from meshswarm.store.view import View
 from tests.support.builders import commit, service_spec
 

@@ -11,7 +11,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Batch, PutService, PutStack
-from meshswarm.store.docker_commands import PostService
+from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 from tests.support.builders import commit, service_spec
 from tests.support.samples import sample

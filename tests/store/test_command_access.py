@@ -16,14 +16,21 @@ from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import TransferKind
-from meshswarm.store import commands, job_commands, volume_commands
+from meshswarm.store import commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
-from meshswarm.store.docker_commands import DeclareNetwork, PostService, ReleaseFile, RemoveNetwork
-from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
-from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
-from meshswarm.store.transfer_commands import BeginTransfer, CancelTransfer
+from meshswarm.store.topics import jobs as job_commands
+from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.docker_objects import (
+    DeclareNetwork,
+    PostService,
+    ReleaseFile,
+    RemoveNetwork,
+)
+from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
+from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then

@@ -42,7 +42,7 @@ from meshswarm.store.commands import (
     UpdateNode,
     UseNewest,
 )
-from meshswarm.store.job_commands import (
+from meshswarm.store.topics.jobs import (
     CancelRun,
     DecideFire,
     PauseJob,
@@ -51,7 +51,7 @@ from meshswarm.store.job_commands import (
     ResumeJob,
     RunJob,
 )
-from meshswarm.store.node_commands import AnnounceRestart, RecordNodeEvent
+from meshswarm.store.topics.nodes import AnnounceRestart, RecordNodeEvent
 from tests.support.builders import node, service, service_spec, task, view
 
 WEB, N1 = service("web"), node("n1")

@@ -6,9 +6,9 @@ from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import node_id_of
 from meshswarm.model.credential import LINK_MS, SESSION_MS, CredentialKind, credential_id, digest_of
 from meshswarm.store.commands import Command
-from meshswarm.store.credential_commands import EndCredentials, PutCredential, StartSession
 from meshswarm.store.handlers import credentials
-from meshswarm.store.member_commands import PutClientKey, RemoveMember
+from meshswarm.store.topics.credentials import EndCredentials, PutCredential, StartSession
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import NOW_MS, commit, view
 

@@ -5,8 +5,8 @@ from functools import reduce
 
 import pytest
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, Term
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.store.commands import ForgetTask, PutConfig, PutService, RemoveService, SetDesired

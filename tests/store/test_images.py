@@ -7,8 +7,8 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutService
 from meshswarm.store.handlers import images
-from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
-from meshswarm.store.image_rows import image_named
+from meshswarm.store.lookups.images import image_named
+from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.view import View
 from tests.support.builders import commit, service_spec
 from tests.support.images import manifest_of

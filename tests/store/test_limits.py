@@ -9,7 +9,8 @@ from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.task import DesiredState
 from meshswarm.store import apply
 from meshswarm.store.commands import Command, CreateTask, PutService, RegisterNode, ScaleService
-from meshswarm.store.handlers import agents, placements, users
+from meshswarm.store.handlers import agents, placements
+from meshswarm.store.handlers import services as users
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.view import View

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
 from meshswarm.store.commands import Command, PutConfig, decode_command, encode_command
 from meshswarm.store.log_entry import (
     CLIENT_CHARACTERS_MAX,

@@ -11,7 +11,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import Availability, NodeDescription, NodeRole, NodeState
 from meshswarm.store.commands import Command, RegisterNode
-from meshswarm.store.member_commands import (
+from meshswarm.store.topics.members import (
     FinishRemoval,
     ImportMembers,
     JoinCluster,

@@ -6,8 +6,8 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import Index, NodeId
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.task import TaskState
-from meshswarm.store.node_commands import ForgetNode
-from meshswarm.store.volume_commands import HoldVolumes
+from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.topics.volumes import HoldVolumes
 from tests.support.builders import commit, node, service, task, view
 
 FORGET = ForgetNode(node_id=NodeId("id-n4"))

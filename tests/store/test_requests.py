@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 from immutables import Map
 
-from meshswarm import codec
 from meshswarm.errors import Conflict, Invalid, SessionExpired
+from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, Term
 from meshswarm.store.commands import (
     Batch,

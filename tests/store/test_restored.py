@@ -9,15 +9,15 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import Command, PutSecretsKey
-from meshswarm.store.lock_commands import LockCluster
-from meshswarm.store.member_commands import (
+from meshswarm.store.topics.locks import LockCluster
+from meshswarm.store.topics.members import (
     BeginAnew,
     ImportMembers,
     NewMember,
     PutClientKey,
     PutJoinToken,
 )
-from meshswarm.store.pool_commands import PutPool
+from meshswarm.store.topics.pools import PutPool
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit, node, service, task, view

@@ -24,7 +24,7 @@ from meshswarm.store.commands import (
     UpdateNode,
 )
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES, MAX_CONFIGS
-from meshswarm.store.handlers.users import MAX_REPLICAS
+from meshswarm.store.handlers.services import MAX_REPLICAS
 from meshswarm.store.revisions import KEPT_REVISIONS
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, commit, node, service, service_spec, task, view

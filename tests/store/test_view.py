@@ -2,9 +2,9 @@
 
 import pytest
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
 from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.view_encoding import (
     SLICE_BYTES,

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
 
-from meshswarm import codec
-from meshswarm.codec import Undecodable
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.store.view import View

@@ -8,9 +8,9 @@ from meshswarm.ids import Index
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.store.commands import Command, RemoveService
-from meshswarm.store.node_commands import ForgetNode
+from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 from tests.support.builders import commit, node, service, task, view
 
 N1 = node("n1")

@@ -21,7 +21,7 @@ from meshswarm.agent.task_record import (
     TaskRecord,
     Wait,
 )
-from meshswarm.control.liveness import LivenessPolicy
+from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node
 from meshswarm.store.assignments import Told

@@ -12,7 +12,7 @@ from immutables import Map
 
 from meshswarm.model.alert import Receiver, ReceiverKind
 from meshswarm.model.file import SecretsKey
-from meshswarm.store.alert_commands import PutReceiver
+from meshswarm.store.topics.alerts import PutReceiver
 from meshswarm.store.view import View
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"

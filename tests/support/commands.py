@@ -51,7 +51,7 @@ from meshswarm.store.commands import (
     UpdateNode,
     UseNewest,
 )
-from meshswarm.store.job_commands import (
+from meshswarm.store.topics.jobs import (
     CancelRun,
     DecideFire,
     ForgetRun,
@@ -62,10 +62,10 @@ from meshswarm.store.job_commands import (
     RunJob,
     SetRun,
 )
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Id, View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 from tests.support.builders import service_spec
 
 NAMES = ("db", "web", "shop_web", "shop_db")

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Set
 from typing import TypeVar
 
 from meshswarm.control.decide import Decision, decide
-from meshswarm.control.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.store.commands import Batch, Simple
 from meshswarm.store.view import Key, View
 from tests.support.builders import NOW_MS, commit

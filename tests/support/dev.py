@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from meshswarm.control.autoscale.supply import serving_tasks
+from meshswarm.features.autoscale.decide.supply import serving_tasks
 from meshswarm.store.view import View
 from tests.support.patience import PATIENCE_S
 from tools.bench.lab import Lab, command, seen

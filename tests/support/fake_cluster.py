@@ -13,13 +13,13 @@ from typing import Any, cast
 
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, ManagerStatus, NodeStats, TaskLines
 from meshswarm.client import Client
-from meshswarm.control.autoscale.status import STATUS, Status
 from meshswarm.control.decide import decide
-from meshswarm.control.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.errors import Unavailable
+from meshswarm.features.autoscale.decide.status import STATUS, Status
+from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import Reply

@@ -19,8 +19,8 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access
 from meshswarm.model.credential import CredentialKind, digest_of
-from meshswarm.store.credential_commands import PutCredential
-from meshswarm.store.member_commands import PutClientKey
+from meshswarm.store.topics.credentials import PutCredential
+from meshswarm.store.topics.members import PutClientKey
 from tests.support.managers import Manager, until
 from tests.support.patience import PATIENCE_S
 

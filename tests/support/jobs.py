@@ -18,9 +18,7 @@ from meshswarm.store.commands import (
     ReportTasks,
     TaskReport,
 )
-from meshswarm.store.job_commands import (
-    DecideFire,
-)
+from meshswarm.store.topics.jobs import DecideFire
 from meshswarm.store.view import View, build_view
 from tests.support.builders import NOW_MS, commit, node, service_spec
 from tests.support.deciding import decided, of_kind

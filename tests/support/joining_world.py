@@ -13,25 +13,29 @@ from contextlib import contextmanager
 import pytest
 from attrs import evolve, frozen
 
-from meshswarm import codec
 from meshswarm import settings as settings_file
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.membership import Membership
-from meshswarm.cluster.rosters import MANAGERS
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.membership import Membership
+from meshswarm.cluster.members.rosters import MANAGERS
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
+from meshswarm.forecast.clock import EventLoop
+from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.trace import Listener
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
-from meshswarm.join_token import JoinToken
-from meshswarm.joining import CALL_S, PAUSE_S
 from meshswarm.mesh import peers
 from meshswarm.mesh.peers import EVERYONE, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Request
 from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest
 from meshswarm.model.node import NodeRole
-from meshswarm.node import _prepare_stop as prepare_stop
-from meshswarm.node_role import RoleWatch
-from meshswarm.node_settings import membership_of
-from meshswarm.node_start import StoredRoster, addresses_of, start_of
-from meshswarm.roster_file import RosterFile
+from meshswarm.node.joining import CALL_S, PAUSE_S
+from meshswarm.node.lifecycle import _prepare_stop as prepare_stop
+from meshswarm.node.part_settings import membership_of
+from meshswarm.node.role import RoleWatch
+from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import StoredRoster, addresses_of, start_of
 from meshswarm.settings import (
     AgentSection,
     ClientRow,
@@ -46,16 +50,12 @@ from meshswarm.settings import (
     Settings,
     StoreSection,
 )
-from meshswarm.sim import clients
-from meshswarm.sim.clock import EventLoop
-from meshswarm.sim.endpoint import SimEndpoint, key_of
-from meshswarm.sim.hosts import Host
-from meshswarm.sim.journal import CLUSTER
-from meshswarm.sim.network import Destination, Stream
-from meshswarm.sim.process import Process, SharedParts
-from meshswarm.sim.shape import Shape
-from meshswarm.sim.trace import Listener
-from meshswarm.sim.world import World
+from tools.sim import clients
+from tools.sim.endpoint import SimEndpoint, key_of
+from tools.sim.journal import CLUSTER
+from tools.sim.network import Destination, Stream
+from tools.sim.process import Process, SharedParts
+from tools.sim.world import World
 
 OPERATOR = "operator"
 

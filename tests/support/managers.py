@@ -13,11 +13,11 @@ from typing import TypeVar
 from meshswarm.cli.main import main
 from meshswarm.client import Client, connected
 from meshswarm.cluster.manager_node import Identity, ManagerNode
-from meshswarm.cluster.membership import Membership
+from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
-from meshswarm.control.liveness import LivenessPolicy
-from meshswarm.encryption.key_file import wrapping_key
+from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.ids import ClientId, ClusterId
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint

@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import Mapping
 
 from meshswarm.control.decide import Decision, decide
-from meshswarm.control.drain import is_leaving
-from meshswarm.control.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.drain import is_leaving
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_cache import Kept
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node

@@ -2,17 +2,17 @@
 
 from attrs import evolve
 
-from meshswarm.control.pools.kept_nodes import check_step
-from meshswarm.control.pools.provider_answers import ProviderAnswer, Verb, calls_due
-from meshswarm.control.pools.steps import decide_pool
+from meshswarm.features.pools.decide.kept_nodes import check_step
+from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
+from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.model.node_pool import NodeOffer, PoolSpec
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
 from meshswarm.store.commands import PutService, RegisterNode, ScaleService
-from meshswarm.store.member_commands import JoinCluster, NewMember
-from meshswarm.store.pool_commands import PutPool, PutPoolToken, StepPool
+from meshswarm.store.topics.members import JoinCluster, NewMember
+from meshswarm.store.topics.pools import PutPool, PutPoolToken, StepPool
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 

@@ -9,8 +9,8 @@ from typing import assert_never
 
 from attrs import Factory, define, evolve, field, fields
 
-from meshswarm import codec
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId
 from meshswarm.raft.config import RaftConfig, Rng
 from meshswarm.raft.core import RaftCore

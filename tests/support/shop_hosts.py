@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.model.node import Node
 from meshswarm.model.task import Task
 from meshswarm.store.view import View

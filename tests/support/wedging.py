@@ -12,9 +12,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from meshswarm import node
 from meshswarm.cli.main import main
-from meshswarm.node_role import Again
+from meshswarm.node import lifecycle as node
+from meshswarm.node.role import Again
 
 
 def _stand_still() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.errors import MeshswarmError
 from meshswarm.store.commands import PutConfig
 from tests.support.dev import eventually

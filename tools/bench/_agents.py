@@ -20,12 +20,12 @@ from pathlib import Path
 import zmq
 from attrs import evolve, frozen
 
-from meshswarm import codec
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.task_record import Exit, Held
 from meshswarm.cli.dev.processes import die_with_parent
+from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair

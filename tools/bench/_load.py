@@ -18,7 +18,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.store.commands import Batch, PutConfig
 from meshswarm.store.view import Table

@@ -11,9 +11,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from statistics import fmean
 
-from meshswarm.control.autoscale.supply import Supply
-from meshswarm.model.autoscale import Metric
-from meshswarm.sim.load_traces import (
+from meshswarm.features.autoscale.decide.supply import Supply
+from meshswarm.forecast.load_traces import (
     LOOK_S,
     LoadTrace,
     Plant,
@@ -23,6 +22,7 @@ from meshswarm.sim.load_traces import (
     play,
     traces,
 )
+from meshswarm.model.autoscale import Metric
 
 POLICY_S = 15
 TOLERANCE = 0.1

@@ -53,7 +53,7 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import Command, PutService, RemoveService, ScaleService
-from meshswarm.store.member_commands import PutJoinToken
+from meshswarm.store.topics.members import PutJoinToken
 from meshswarm.store.view import Table, View
 from tools.bench.lab import Lab, emit, say
 from tools.bench.scale import Watcher, crowd, managers, spec, watching

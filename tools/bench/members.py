@@ -14,13 +14,13 @@ import tempfile
 import time
 from pathlib import Path
 
-from meshswarm.cli.cluster_status import votes_of
-from meshswarm.cli.connection import connect
+from meshswarm.cli.cluster.status_tables import votes_of
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.store.commands import PutConfig
-from meshswarm.store.member_commands import SetMemberRole
+from meshswarm.store.topics.members import SetMemberRole
 from tests.support.joined_nodes import JoinedNodes, joined_nodes
 from tools.bench.lab import PATIENCE_S, emit, say, seen, spread
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from meshswarm.agent.network.nftables import Nftables
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.network.rules import TABLE
 from meshswarm.store.commands import ScaleService
 from tests.support.dev import eventually

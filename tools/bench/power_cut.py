@@ -15,8 +15,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from meshswarm.cli.cluster_status import LEADER
-from meshswarm.cli.connection import connect
+from meshswarm.cli.cluster.status_tables import LEADER
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec

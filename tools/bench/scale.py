@@ -31,9 +31,9 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm import codec
 from meshswarm.cli.dev import layout
 from meshswarm.client import Client
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh import keys
 from meshswarm.model.node import NodeState

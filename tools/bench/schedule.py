@@ -24,10 +24,10 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.control.decide import decide
-from meshswarm.control.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.schedule import place
+from meshswarm.control.scheduling.schedule import place
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState

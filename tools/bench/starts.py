@@ -23,18 +23,18 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from meshswarm.agent.files import FileStore
-from meshswarm.agent.files_dir import FilesRoot
-from meshswarm.agent.probe_runner import ProbeRunner
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.files.files_dir import FilesRoot
+from meshswarm.agent.probes.runner import ProbeRunner
 from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, kill_all, root_of
-from meshswarm.agent.state_file import MemoryFile
+from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.ids import ClusterId, Index, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.file import FileUse
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Fencing, Task, TaskState, TaskStatus
-from meshswarm.node import GC_THRESHOLD, SWITCH_S
+from meshswarm.node.lifecycle import GC_THRESHOLD, SWITCH_S
 from meshswarm.store.assignments import Assignment, AssignmentChange
 from tools.bench.lab import emit, say
 

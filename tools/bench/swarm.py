@@ -27,8 +27,8 @@ import docker
 import requests
 from docker import types
 
-from meshswarm.cli.cluster_status import leader_of
-from meshswarm.cli.connection import connect
+from meshswarm.cli.cluster.status_tables import leader_of
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState

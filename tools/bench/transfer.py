@@ -21,7 +21,7 @@ import sys
 import time
 from collections import defaultdict
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.store.view import Table
 from tests.support.dev import eventually
 from tests.support.images import put, tar_of

@@ -8,8 +8,8 @@ import sys
 import time
 
 from meshswarm.cli.main import main
+from meshswarm.cluster.clients.rpc_handlers import USERS
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.rpc_handlers import USERS
 from meshswarm.errors import Invalid
 from meshswarm.ids import NodeId
 from meshswarm.mesh import keys

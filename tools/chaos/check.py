@@ -2,7 +2,7 @@
 
 Two judges that know nothing of each other. `by_index` holds every answer against the log index that
 came with it: it is fast, and looks across all keys. `by_search` does not believe the indexes and
-looks for any explanation at all, key by key (`meshswarm.sim.linearizability`).
+looks for any explanation at all, key by key (`tools.sim.checkers.linearizability`).
 """
 
 import bisect
@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from meshswarm.sim import linearizability
 from tools.chaos.history import Kind, Operation, Outcome
+from tools.sim.checkers import linearizability
 
 MAX_FINDINGS = 20
 """Told of each kind; one is enough to fail."""

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.new_cluster import NewNode, write_cluster
+from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
 from tools.rig.rig import Rig
 
 CLIENTS = "clients"

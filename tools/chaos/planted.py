@@ -12,9 +12,9 @@ from collections.abc import Callable
 from attrs import evolve
 
 from meshswarm.cli.main import main
-from meshswarm.cluster.driver import Driver, Waiter
+from meshswarm.cluster.consensus.driver import Driver, Waiter
+from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.journal.journal import Journal, JournalWrite
-from meshswarm.cluster.proposals import Proposals
 from meshswarm.ids import Index
 from meshswarm.model.service import Service
 from meshswarm.store.outcome import ClientSession, Outcome

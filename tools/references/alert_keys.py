@@ -1,6 +1,6 @@
 """The meanings of the JSON keys of `alert ls` and `alert status`."""
 
-from meshswarm.cli.alert import rows
+from meshswarm.cli.alerts import rows
 from meshswarm.model.alert import AlertKind
 from tools.references.source import keys_of
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from typer.main import get_command
 
-from meshswarm.cli.connection import connect
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app
-from meshswarm.cli.options import Options
-from meshswarm.cli.plan import CHANGES
+from meshswarm.cli.stacks.plan import CHANGES
+from meshswarm.cli.terminal.options import Options
 from meshswarm.errors import MeshswarmError
 
 if TYPE_CHECKING:

@@ -6,41 +6,38 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
-from meshswarm.cli import (
-    clients,
-    cluster,
-    config_and_secret,
-    context,
-    event_history,
-    job_rows,
-    join_tokens,
-    log_stream,
-    network_rows,
-    rows,
-    simulate_output,
-    task_list,
-    top_rows,
-    volume_move,
-    why,
-)
-from meshswarm.cli.client_credentials import credential_row
+from meshswarm.cli.clients import commands as clients
+from meshswarm.cli.clients.credentials import credential_row
+from meshswarm.cli.cluster import commands as cluster
+from meshswarm.cli.cluster import join_tokens
+from meshswarm.cli.configs import config_and_secret
+from meshswarm.cli.contexts import commands as context
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.cli.doctor.finding import Level
-from meshswarm.cli.image.rows import image_row
-from meshswarm.cli.overlay_status import Transport
-from meshswarm.cli.registry.rows import login_row
-from meshswarm.cli.stack_changes import Change
-from meshswarm.cli.stack_plan import PlannedService, PlannedTask, StackPlan
-from meshswarm.control.why import Exit, SlotReport, WhyReport
+from meshswarm.cli.images.rows import image_row
+from meshswarm.cli.jobs import rows as job_rows
+from meshswarm.cli.logs import stream as log_stream
+from meshswarm.cli.networks import rows as network_rows
+from meshswarm.cli.networks.overlay_status import Transport
+from meshswarm.cli.registries.rows import login_row
+from meshswarm.cli.services import why
+from meshswarm.cli.simulate import output as simulate_output
+from meshswarm.cli.stacks.changes import Change
+from meshswarm.cli.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
+from meshswarm.cli.tasks import task_list, top_rows
+from meshswarm.cli.terminal import rows
+from meshswarm.cli.volume_transfers import commands as volume_move
+from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
+from meshswarm.forecast.forecast import ServiceForecast
+from meshswarm.forecast.outage_log import TimelineEvent
+from meshswarm.forecast.pool_forecast import PoolForecast
 from meshswarm.model.job import Concurrency, MissedFires, RunPhase, Trigger
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, UpdateOrder
 from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.network.traffic_report import EndpointReport
-from meshswarm.sim.forecast import ServiceForecast
-from meshswarm.sim.outage_log import TimelineEvent
-from meshswarm.sim.pool_forecast import PoolForecast
+from meshswarm.reports import event_history
 from tools.references import (
     access_keys,
     alert_keys,

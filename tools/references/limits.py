@@ -2,15 +2,11 @@
 
 from attrs import frozen
 
-from meshswarm import file_templates
-from meshswarm.agent import pipe_server
-from meshswarm.agent.entry import holds
-from meshswarm.agent.entry.second_pass import HOLD_S
-from meshswarm.agent.images.transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
 from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
+from meshswarm.agent.serving import pipe_server
 from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.api import connections, exchange, tcp_port
 from meshswarm.api.dashboard import children, deploy, live, terminal
@@ -18,16 +14,22 @@ from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.docker.specs import templates
 from meshswarm.api.parsing import MAX_HEAD_BYTES
-from meshswarm.cluster.autoscale.fan_out import MAX_QUESTIONS, ROUND_S
-from meshswarm.cluster.http_tunnels import MAX_TUNNELS
-from meshswarm.cluster.pools import provider
-from meshswarm.cluster.volume_backups import MAX_AT_ONCE
-from meshswarm.compose import assembly, convert, dependencies, ports, project_files, yaml_source
-from meshswarm.control.idle_slots import HISTORY
-from meshswarm.control.pools.provider_answers import Verb
-from meshswarm.control.pools.steps import DRAIN_MS, MAX_COMING
+from meshswarm.cluster.clients.http_tunnels import MAX_TUNNELS
+from meshswarm.compose.convert import dependencies, ports, project_files
+from meshswarm.compose.convert import stack as convert
+from meshswarm.compose.source import assembly, yaml_source
+from meshswarm.control.services.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
+from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
+from meshswarm.features.entry.agent import holds
+from meshswarm.features.entry.agent.second_pass import HOLD_S
+from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
+from meshswarm.features.pools.decide.provider_answers import Verb
+from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
+from meshswarm.features.pools.leader import provider
+from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
+from meshswarm.formats import file_templates
 from meshswarm.model import addresses, alert, autoscale, node, registry, task_load
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
@@ -48,9 +50,9 @@ from meshswarm.store.handlers import (
     placements,
     pools,
     registries,
-    transfers,
-    users,
 )
+from meshswarm.store.handlers import services as users
+from meshswarm.store.handlers import volume_transfers as transfers
 
 
 @frozen

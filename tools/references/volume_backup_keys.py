@@ -1,6 +1,6 @@
 """The meanings of the keys in `volume backups ls -o json`."""
 
-from meshswarm.cli.volume_backup import kept
+from meshswarm.cli.volume_backups import kept
 from tools.references.source import keys_of
 
 SECTIONS = (

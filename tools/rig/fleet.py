@@ -17,7 +17,7 @@ from contextlib import contextmanager
 import docker
 from attrs import frozen
 
-from meshswarm.cli.new_cluster import NewNode, write_cluster
+from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
 from meshswarm.model.service import RuntimeKind
 from tests.support.docker_engine import put_image
 from tools.rig.engine import Engine

@@ -12,10 +12,11 @@ import threading
 import time
 from pathlib import Path
 
-from meshswarm import __version__, codec
+from meshswarm import __version__
 from meshswarm.agent.network.netserver import messages
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
+from meshswarm.formats import codec
 from meshswarm.network.served import DNS_PORT, Served
 
 log = logging.getLogger(__name__)

@@ -16,7 +16,7 @@ from attrs import evolve
 from meshswarm.agent.network import links, programs
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.agent.network.settings import NetworkSettings
-from meshswarm.durable_file import replace_file
+from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
 from meshswarm.network import devices, rules

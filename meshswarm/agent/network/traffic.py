@@ -13,7 +13,6 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm import codec
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
 from meshswarm.agent.network.echoes import Echoes, about_silence
@@ -25,6 +24,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import TaskRecord
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.network import Wire

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from meshswarm.agent import probes
+from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.runtimes.interface import (
     Board,
     Executed,

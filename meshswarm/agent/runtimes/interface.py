@@ -213,7 +213,8 @@ class Runtime(Protocol):
     async def prepare(self, assignment: Assignment) -> Held:
         """Prepare the task's start: image, container or directory, volumes.
 
-        The task's configs and secrets are already in its directory of files (`agent.files`).
+        The task's configs and secrets are already in its directory of files
+        (`agent.files.file_store`).
         """
         ...
 

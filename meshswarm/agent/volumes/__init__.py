@@ -1,1 +1,1 @@
-"""Read and write the data of this node's volumes, and move it between nodes."""
+"""Read and write the data of this node's volumes, as tar streams."""

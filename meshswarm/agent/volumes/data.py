@@ -25,7 +25,7 @@ from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.task import Reason
 
 if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.docker.volume_engine import VolumeEngine
+    from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 
 T = TypeVar("T")
 
@@ -229,7 +229,7 @@ class VolumeData:
             return self._connected
 
     def _connect(self) -> "VolumeEngine":
-        from meshswarm.agent.runtimes.docker.volume_engine import VolumeEngine
+        from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 
         if self._host is None:
             raise Invalid(f"{self.node_name} runs no containers, so it has no volumes")

@@ -1,11 +1,11 @@
 """Offer the buttons that depend on more of the state than a service's row: jobs and lost data."""
 
 from meshswarm.api.dashboard.buttons import Button
-from meshswarm.control.volumes import is_lost, volumes_for
+from meshswarm.control.volumes.host_volumes import is_lost, volumes_for
 from meshswarm.model.job import Job
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import owner_of, places_of
 
 
 def job_buttons(view: View, service: Service) -> list[Button]:

@@ -21,11 +21,11 @@ from meshswarm.api.dashboard.posts import Push, Pushing, fields_of
 from meshswarm.api.dashboard.rendering import page, with_error_page
 from meshswarm.api.dashboard.stream import event
 from meshswarm.api.exchange import backend_of, body_of
+from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.pipe import MAX_SIDE, PIECE_BYTES, PipeKind, PipeRequest, WindowSize
-from meshswarm.remote_pipe import RemotePipe
 
 RUNNING_COMMANDS = Need(AccessRole.DEPLOY, "running commands in tasks")
 

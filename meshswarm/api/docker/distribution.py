@@ -3,7 +3,6 @@
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshswarm import codec
 from meshswarm.api.access import caller_of
 from meshswarm.api.docker.endpoint import endpoint, state_for
 from meshswarm.api.docker.engine import USING_THE_ENGINE, engine_of
@@ -11,12 +10,13 @@ from meshswarm.api.docker.passing_on import passed_on
 from meshswarm.api.docker.replies import reply
 from meshswarm.api.exchange import backend_of
 from meshswarm.client import Client
-from meshswarm.cluster.client_needs import NEEDS
+from meshswarm.cluster.clients.needs import NEEDS
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound
+from meshswarm.formats import codec
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.image import DIGEST, MANIFEST_TYPE, familiar
 from meshswarm.model.registry import ASK_S, RESOLVE, RegistryAnswer, Verdict, is_tag, registry_of
-from meshswarm.store.image_rows import engine_nodes, image_named
+from meshswarm.store.lookups.images import engine_nodes, image_named
 from meshswarm.store.view import View
 
 _ERRORS = {Verdict.DENIED: Denied, Verdict.UNKNOWN_IMAGE: NotFound}

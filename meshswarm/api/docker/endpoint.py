@@ -12,7 +12,7 @@ from meshswarm.api.exchange import TooLarge, Unclassified, backend_of, refusal
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.store.docker_swarm_rows import is_swarm_active
+from meshswarm.store.lookups.docker_swarm import is_swarm_active
 from meshswarm.store.view import View
 
 API_VERSION = "1.47"

@@ -15,7 +15,7 @@ import h11
 from attrs import frozen
 from starlette.requests import HTTPConnection
 
-from meshswarm.agent.runtimes.docker.address import USUAL_SOCKET
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.endpoint import version_numbers
 from meshswarm.api.exchange import backend_of

@@ -12,7 +12,7 @@ from meshswarm.api.docker.specs.names import file_id, network_id
 from meshswarm.api.docker.task_rows import state_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.file import FileKind
-from meshswarm.store.docker_swarm_rows import wanted_role
+from meshswarm.store.lookups.docker_swarm import wanted_role
 from meshswarm.store.view import Key, Table, View
 
 TYPES = {

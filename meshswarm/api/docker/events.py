@@ -30,7 +30,7 @@ from meshswarm.api.docker.passing_on import target_of, until_first_ends, until_g
 from meshswarm.api.docker.query import instant_ms
 from meshswarm.api.docker.replies import encoded
 from meshswarm.api.exchange import backend_of, refusal
-from meshswarm.cluster.client_needs import visible
+from meshswarm.cluster.clients.needs import visible
 from meshswarm.errors import Invalid
 from meshswarm.store.view import Table, View
 

@@ -10,7 +10,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from meshswarm import file_templates
 from meshswarm.api.access import LOOKING
 from meshswarm.api.docker.bodies import LABELS, Json, json_of
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
@@ -22,14 +21,15 @@ from meshswarm.api.docker.specs.names import TEMPLATING, file_id
 from meshswarm.api.docker.specs.shape import DRIVER
 from meshswarm.api.exchange import MAX_BODY_BYTES
 from meshswarm.client import Client
-from meshswarm.cluster.client_needs import TABLE_NEEDS
+from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.errors import Conflict, Invalid
+from meshswarm.formats import file_templates
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, Secret
 from meshswarm.store.commands import PutConfig, PutSecret
-from meshswarm.store.docker_commands import ReleaseFile
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
+from meshswarm.store.topics.docker_objects import ReleaseFile
 from meshswarm.store.view import Table, View
 
 IDS_IN_A_TURN = 500

@@ -23,8 +23,8 @@ from meshswarm.api.docker.specs.names import STACK_LABEL, network_id
 from meshswarm.api.docker.swarm_networks import SwarmNetwork
 from meshswarm.api.exchange import Unclassified, backend_of, body_of
 from meshswarm.errors import Conflict, Denied, NotFound
-from meshswarm.store.docker_commands import DeclareNetwork, RemoveNetwork
-from meshswarm.store.docker_swarm_rows import is_swarm_active
+from meshswarm.store.lookups.docker_swarm import is_swarm_active
+from meshswarm.store.topics.docker_objects import DeclareNetwork, RemoveNetwork
 
 FILTERS = ("id", "name", "label", "driver", "scope", "type", "dangling")
 

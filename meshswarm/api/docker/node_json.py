@@ -8,7 +8,7 @@ from meshswarm.api.docker.replies import head
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.resources import DeviceOffer
-from meshswarm.store.docker_swarm_rows import swarm_of, wanted_role
+from meshswarm.store.lookups.docker_swarm import swarm_of, wanted_role
 from meshswarm.store.view import View
 
 STATES = {

@@ -16,10 +16,10 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
-from meshswarm.store.docker_swarm_commands import PostNode
-from meshswarm.store.docker_swarm_rows import swarm_of, wanted_role
-from meshswarm.store.member_commands import RemoveMember
-from meshswarm.store.node_commands import ForgetNode
+from meshswarm.store.lookups.docker_swarm import swarm_of, wanted_role
+from meshswarm.store.topics.docker_swarm import PostNode
+from meshswarm.store.topics.members import RemoveMember
+from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.view import View
 
 CHANGING_NODES = Need(AccessRole.ADMIN, "changing nodes")

@@ -5,13 +5,13 @@ import json
 
 from starlette.requests import HTTPConnection
 
+from meshswarm.actions.registries.logins import check_login, store_login
 from meshswarm.api.access import caller_of
 from meshswarm.api.docker.bodies import conformed
 from meshswarm.api.docker.endpoint import client_for
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.model.registry import ASK_S, Credentials, registries_of, registry_of
-from meshswarm.registries.logins import check_login, store_login
-from meshswarm.store.docker_commands import PostService
+from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 
 _SHAPE = dict.fromkeys(("username", "password", "auth", "identitytoken", "registrytoken"), str)

@@ -25,19 +25,19 @@ from meshswarm.api.docker.swarm_json import (
     swarm_version,
 )
 from meshswarm.api.exchange import backend_of
-from meshswarm.cluster.data_protection import LOCK, UNLOCK_KEY_BYTES, key_id_of
+from meshswarm.cluster.keys.data_protection import LOCK, UNLOCK_KEY_BYTES, key_id_of
+from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Conflict, Invalid, Unavailable
-from meshswarm.join_token import JoinToken
+from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.docker_swarm import SEALED_TOKEN, DockerSwarm, ShownToken
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.pasted_line import UNLOCK_KEY, encode
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.docker_swarm_commands import LeaveDockerSwarm, PutDockerSwarm
-from meshswarm.store.docker_swarm_rows import count_nodes, is_swarm_active, swarm_of
 from meshswarm.store.handlers import members
-from meshswarm.store.lock_commands import UnlockCluster
+from meshswarm.store.lookups.docker_swarm import count_nodes, is_swarm_active, swarm_of
+from meshswarm.store.topics.docker_swarm import LeaveDockerSwarm, PutDockerSwarm
+from meshswarm.store.topics.locks import UnlockCluster
 from meshswarm.store.view import View
 
 CHANGING_THE_SWARM = Need(AccessRole.ADMIN, "changing the swarm")

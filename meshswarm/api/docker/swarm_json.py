@@ -9,7 +9,7 @@ from meshswarm.api.docker.node_json import address_of
 from meshswarm.api.docker.replies import head
 from meshswarm.errors import Invalid
 from meshswarm.model.node import NodeRole
-from meshswarm.store.docker_swarm_rows import is_swarm_active, swarm_of
+from meshswarm.store.lookups.docker_swarm import is_swarm_active, swarm_of
 from meshswarm.store.view import View
 
 WITHOUT_EFFECT = (

@@ -14,7 +14,7 @@ from meshswarm.errors import Conflict, Denied, Invalid
 from meshswarm.model.addresses import subnet_of
 from meshswarm.model.docker_objects import DeclaredNetwork
 from meshswarm.model.network import ENCRYPTED, NetworkMode, NetworkUse
-from meshswarm.store.docker_swarm_rows import swarm_of
+from meshswarm.store.lookups.docker_swarm import swarm_of
 from meshswarm.store.view import View
 
 MODES = {network_id(mode.value): mode for mode in NetworkMode}

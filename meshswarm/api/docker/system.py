@@ -17,7 +17,7 @@ from meshswarm.api.docker.replies import reply, time_text
 from meshswarm.api.docker.swarm_json import WITHOUT_EFFECT, swarm_info
 from meshswarm.api.exchange import backend_of
 from meshswarm.model.node import ARCHITECTURES, NodeDescription
-from meshswarm.store.docker_swarm_rows import is_swarm_active
+from meshswarm.store.lookups.docker_swarm import is_swarm_active
 
 OLDEST_FOR_29 = "1.44"
 """The first releases of Docker 29 refuse servers with an older API."""

@@ -16,7 +16,7 @@ from meshswarm.api.docker.swarm_json import INIT_AT_MS
 from meshswarm.api.docker.task_rows import DESIRED_STATES, TaskWriter, desired_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Task
-from meshswarm.store.docker_swarm_rows import swarm_of
+from meshswarm.store.lookups.docker_swarm import swarm_of
 from meshswarm.store.view import View
 
 FILTERS = ("id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date")

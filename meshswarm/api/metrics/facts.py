@@ -7,10 +7,10 @@ from typing import Any
 
 from attrs import frozen
 
-from meshswarm.control.alerts.conditions import last_result
-from meshswarm.control.alerts.firing import firing
-from meshswarm.control.loads import Load, load_of
-from meshswarm.control.replica_counts import Replicas, replicas_of
+from meshswarm.control.scheduling.loads import Load, load_of
+from meshswarm.control.services.replica_counts import Replicas, replicas_of
+from meshswarm.features.alerts.decide.conditions import last_result
+from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.alert import Alert
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node

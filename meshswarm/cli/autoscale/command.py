@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshswarm.cli.arguments import Service
-from meshswarm.cli.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.arguments import Service
+from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -55,9 +55,9 @@ def autoscale(
 
     Example: `meshswarm service autoscale shop_web --min 2 --max 10 --cpu 70%`
     """
-    from meshswarm.cli.connection import ask
-    from meshswarm.compose.autoscale import amount, checked_time, percent
-    from meshswarm.compose.parse_text import duration
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.compose.attributes.parse_text import duration
+    from meshswarm.compose.convert.autoscale import amount, checked_time, percent
 
     def seconds(text: str) -> float:
         return checked_time(duration(text))
@@ -136,11 +136,11 @@ async def _change(
     """Change the setting; without any change, remove it."""
     from attrs import evolve
 
-    from meshswarm.cli.messages import say
-    from meshswarm.cli.output import show
-    from meshswarm.cli.rows import effects
+    from meshswarm.cli.terminal.messages import say
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
     from meshswarm.entry.services import goes_to_zero
-    from meshswarm.entry.traffic import unmeasured
+    from meshswarm.features.entry.decide.traffic import unmeasured
     from meshswarm.model.entry import ENTRY
     from meshswarm.store.commands import PutService
     from meshswarm.store.view import Table
@@ -163,8 +163,8 @@ async def _change(
 
 async def _show(client: "Client", options: Options, name: str) -> None:
     from meshswarm.cli.autoscale import status
-    from meshswarm.cli.messages import now_ms
-    from meshswarm.cli.output import show, show_document
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.cli.terminal.output import show, show_document
     from meshswarm.errors import NotFound
     from meshswarm.store.handlers.autoscale import scaling_of
     from meshswarm.store.view import Table

@@ -5,11 +5,11 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from meshswarm.compose.attributes.parse_text import duration
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.compose.parse_text import duration
 from meshswarm.errors import Invalid
+from meshswarm.forecast.load_forecast import Load, LoadChange
 from meshswarm.model.autoscale import Metric
-from meshswarm.sim.load_forecast import Load, LoadChange
 from meshswarm.store.view import View
 
 MAX_BYTES = 100_000

@@ -7,17 +7,17 @@ from typing import IO
 
 from attrs import evolve
 
-from meshswarm.agent.builds.client_engine import ClientEngine
-from meshswarm.agent.builds.engine_build import EngineBuild
-from meshswarm.agent.builds.logins import logins_for
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.cli.builds import buildx, on_node
 from meshswarm.cli.builds.context import dockerfile_of, pack
 from meshswarm.cli.builds.dockerfile import renamed
-from meshswarm.cli.cluster_status import size
-from meshswarm.cli.image.push import push_from_node, push_image
+from meshswarm.cli.cluster.status_tables import size
+from meshswarm.cli.images.push import push_from_node, push_image
 from meshswarm.client import Client
-from meshswarm.compose.build_specs import Build
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.features.builds.agent.client_engine import ClientEngine
+from meshswarm.features.builds.agent.engine_build import EngineBuild
+from meshswarm.features.builds.agent.logins import logins_for
 from meshswarm.ids import NodeId
 from meshswarm.model.build import MAX_CONTEXT_BYTES, BuildRequest, Recipe, name_on_node
 from meshswarm.model.image import Image, familiar

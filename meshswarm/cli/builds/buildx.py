@@ -7,9 +7,9 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 
-from meshswarm.agent.builds.output import Step
-from meshswarm.compose.build_specs import Build
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.builds.agent.output import Step
 
 VERSION_S = 30.0
 """How long `docker buildx version` may take."""

@@ -2,12 +2,12 @@
 
 from meshswarm.cli.builds.context import dockerfile_of
 from meshswarm.cli.builds.order import in_order
-from meshswarm.cli.messages import listed, say
+from meshswarm.cli.terminal.messages import listed, say
 from meshswarm.client import Client
-from meshswarm.compose.build_specs import Build
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid
-from meshswarm.store.image_rows import image_named
+from meshswarm.store.lookups.images import image_named
 from meshswarm.store.view import Table, View
 
 

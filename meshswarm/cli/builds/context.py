@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import IO
 
 from meshswarm.cli.builds.dockerignore import Ignored
-from meshswarm.cli.project import read
-from meshswarm.compose.build_specs import Build
+from meshswarm.cli.stacks.project import read
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid
 
 ADDED_DOCKERFILE = ".meshswarm.Dockerfile"

@@ -6,19 +6,19 @@ from contextlib import ExitStack, closing
 
 from attrs import evolve
 
-from meshswarm.agent.builds.client_engine import ClientEngine
 from meshswarm.cli.builds import buildx
 from meshswarm.cli.builds.builders import OnClient, OnNode, platform_of
 from meshswarm.cli.builds.context import dockerfile_of
 from meshswarm.cli.builds.on_node import builder_named
 from meshswarm.cli.builds.order import in_order, platform_for
-from meshswarm.cli.image.scope import scope_of
-from meshswarm.cli.messages import listed, say, seconds
+from meshswarm.cli.images.scope import scope_of
+from meshswarm.cli.terminal.messages import listed, say, seconds
 from meshswarm.client import Client
-from meshswarm.compose.build_specs import Build
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
-from meshswarm.control.filters import holds
+from meshswarm.control.scheduling.filters import holds
 from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.builds.agent.client_engine import ClientEngine
 from meshswarm.ids import NodeId
 from meshswarm.model.image import familiar
 from meshswarm.model.node import Node

@@ -5,9 +5,9 @@ import os
 from collections.abc import Callable, Iterator
 from typing import IO
 
-from meshswarm import codec
-from meshswarm.cli.connection import first_of
+from meshswarm.cli.contexts.connection import first_of
 from meshswarm.errors import Invalid, Unavailable
+from meshswarm.formats import codec
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.build import PUT, RUN, BuildRequest
 from meshswarm.model.node import Node, NodeState

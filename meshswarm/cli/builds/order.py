@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.cli.builds.dockerfile import images_in
-from meshswarm.compose.build_specs import Build
+from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid
 from meshswarm.model.image import familiar
 

@@ -8,13 +8,13 @@ from contextlib import aclosing, suppress
 from attrs import field, frozen
 
 from meshswarm.answers import ManagerStatus
-from meshswarm.cli.cluster_status import leader_of
+from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.processes import Pulse
 from meshswarm.cli.dev.recovery import Recovery, recovery_of
 from meshswarm.client import Client
-from meshswarm.control.volumes import held_by
+from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.errors import MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId, Term
 from meshswarm.model.node import NodeState

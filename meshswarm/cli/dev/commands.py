@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.messages import count, say, seconds
-from meshswarm.cli.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.messages import count, say, seconds
+from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 
 if TYPE_CHECKING:
     from meshswarm.answers import Answer
@@ -99,7 +99,7 @@ def status(ctx: typer.Context, data_dir: DataDir = None, output: Output = None) 
     Example: `meshswarm dev status -o json`
     """
     from meshswarm.cli.dev.processes import Pulse, noted, pulse
-    from meshswarm.cli.output import Column, Listing, show
+    from meshswarm.cli.terminal.output import Column, Listing, show
 
     options = options_of(ctx, output)
     layout = _layout(ctx, data_dir)
@@ -168,8 +168,8 @@ def _kill_leader(options: Options, layout: "Layout") -> None:
     from meshswarm.cli.dev import control
     from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
     from meshswarm.cli.dev.live import program
-    from meshswarm.cli.output import show_document
-    from meshswarm.cli.rows import plain
+    from meshswarm.cli.terminal.output import show_document
+    from meshswarm.cli.terminal.rows import plain
 
     async def measure() -> Cost:
         async with options.connect(layout.client) as client:
@@ -256,7 +256,7 @@ def _leader(options: Options, layout: "Layout") -> str | None:
     """Return the name of the leading node, or None."""
     import asyncio
 
-    from meshswarm.cli.cluster_status import leader_of
+    from meshswarm.cli.cluster.status_tables import leader_of
 
     async def statuses() -> "list[Answer]":
         async with options.connect(layout.client) as client:

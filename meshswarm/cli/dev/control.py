@@ -10,7 +10,7 @@ from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.hosts import Remains, end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.dev.processes import Pulse
-from meshswarm.cli.messages import say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
 
 ANSWER_S = 10.0

@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from meshswarm.api import sockets
-from meshswarm.cli.connection import connect
-from meshswarm.cli.credential_calls import new_link
+from meshswarm.cli.clients.credential_calls import new_link
+from meshswarm.cli.contexts.connection import connect
+from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.http_forwarding import Forwarder, link_at, listening
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.credential import CredentialKind

@@ -3,16 +3,16 @@
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from meshswarm.agent.files_dir import FilesRoot, home_of
+from meshswarm.agent.files.files_dir import FilesRoot, home_of
 from meshswarm.agent.runtimes.process import runtime
 from meshswarm.cli.dev.layout import NodeFiles
-from meshswarm.cli.messages import say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.service import RuntimeKind
 from meshswarm.settings import load_settings
 
 if TYPE_CHECKING:
-    from meshswarm.agent.runtimes.docker.engine import Engine
+    from meshswarm.agent.runtimes.docker.engine.calls import Engine
 
 ENGINE_CALLS = 8
 """The number of containers that are ended at the same time."""
@@ -56,7 +56,7 @@ class Remains:
         """
         if self._engine is None:
             return
-        from meshswarm.agent.runtimes.docker.container_spec import own_filter
+        from meshswarm.agent.runtimes.docker.containers.spec import own_filter
 
         ours = own_filter(self._settings.cluster.id, self._settings.me.id)
         try:
@@ -68,7 +68,7 @@ class Remains:
             self._engine.close()
 
     def _end_containers(self, engine: "Engine", *, remove: bool) -> int:
-        from meshswarm.agent.runtimes.docker.container_spec import own_filter
+        from meshswarm.agent.runtimes.docker.containers.spec import own_filter
 
         found = engine.containers(own_filter(self._settings.cluster.id, self._settings.me.id))
         running = [each["Id"] for each in found if each["State"] != "exited"]
@@ -80,7 +80,7 @@ class Remains:
 
 
 def _engine(host: str) -> "Engine":
-    from meshswarm.agent.runtimes.docker.engine import Engine
+    from meshswarm.agent.runtimes.docker.engine.calls import Engine
 
     return Engine(host, ENGINE_CALLS)
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.context_files import dev_context, dev_contexts, dev_ended, dev_record
+from meshswarm.cli.contexts.files import dev_context, dev_contexts, dev_ended, dev_record
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 
 PORTS = range(20_000, 32_000)
@@ -159,7 +159,7 @@ def make(root: Path, *, nodes: int | None, with_docker: bool) -> Layout:
 
     :raises Conflict: if the existing cluster has another number of nodes.
     """
-    from meshswarm.cli.new_cluster import NewNode, write_cluster
+    from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
     from meshswarm.model.service import RuntimeKind
 
     layout = Layout(root.resolve())

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
-from meshswarm.control.liveness import LivenessPolicy
-from meshswarm.control.lost_tasks import borne_ms
-from meshswarm.control.restart import restart_of, stays_down
-from meshswarm.control.slots import Slot, slots_of
+from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.nodes.lost_tasks import borne_ms
+from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason, Task, TaskState

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from meshswarm.cli.deploy import load_stack, put_files, put_stack, with_images
 from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.dashboard import entrances
@@ -26,9 +25,10 @@ from meshswarm.cli.dev.live import (
     try_next,
 )
 from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
-from meshswarm.cli.messages import say
-from meshswarm.cli.options import WAIT_S, Options
-from meshswarm.cli.stack_changes import with_kept_replicas
+from meshswarm.cli.stacks.changes import with_kept_replicas
+from meshswarm.cli.stacks.deploy import load_stack, put_files, put_stack, with_images
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Options
 from meshswarm.errors import MeshswarmError
 from meshswarm.store.commands import PutStack
 from meshswarm.store.view import Table

@@ -4,8 +4,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.complete import complete_node
-from meshswarm.cli.options import Output, options_of
+from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.options import Output, options_of
 
 SIZES_S = 3
 """How long lists wait for an engine to measure sizes, unless the user says otherwise."""
@@ -105,10 +105,10 @@ def inspect_volumes(
 
     Example: `meshswarm volume inspect shop_data`
     """
-    from meshswarm.cli.connection import ask
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.disks.named_volumes import inspected
-    from meshswarm.cli.options import Format
-    from meshswarm.cli.output import show_document
+    from meshswarm.cli.terminal.options import Format
+    from meshswarm.cli.terminal.output import show_document
 
     options = options_of(ctx, output)
     rows = ask(options, lambda client: inspected(client, volumes, node, size_timeout))
@@ -138,10 +138,10 @@ def remove_volumes(
 
     Example: `meshswarm volume rm shop_data`
     """
-    from meshswarm.cli.connection import ask
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.disks.named_volumes import remove_named
     from meshswarm.cli.disks.prune_plan import Finding, listing
-    from meshswarm.cli.output import show
+    from meshswarm.cli.terminal.output import show
 
     options, done = options_of(ctx, output), list[Finding]()
     try:

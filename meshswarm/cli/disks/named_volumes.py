@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
 from meshswarm.cli.disks.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.volume_copies import Copies, Copy
-from meshswarm.cli.messages import listed, say
-from meshswarm.cli.output import Listing, Row
-from meshswarm.cli.rows import node_name
+from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.output import Listing, Row
+from meshswarm.cli.terminal.rows import node_name
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.model.disk_use import Item, ItemKind
-from meshswarm.store.disk_needs import TABLES, Needs
-from meshswarm.store.lookup import meant
+from meshswarm.store.lookups.disks import TABLES, Needs
+from meshswarm.store.lookups.names import meant
 from meshswarm.store.view import View
 
 ASK_AGAIN_S = 10.0

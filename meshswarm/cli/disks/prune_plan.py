@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from meshswarm.cli.cluster_status import size
-from meshswarm.cli.output import Column, Listing, Row
+from meshswarm.cli.cluster.status_tables import size
+from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
-from meshswarm.store.disk_needs import Needs, held_on
+from meshswarm.store.lookups.disks import Needs, held_on
 from meshswarm.store.view import View
 
 UNUSED, REMOVED, KEPT, FAILED = "unused", "removed", "kept", "failed"

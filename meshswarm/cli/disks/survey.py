@@ -6,10 +6,10 @@ from contextlib import suppress
 
 from attrs import Factory, define, evolve
 
-from meshswarm import codec
-from meshswarm.cli.messages import say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.disk_use import (
@@ -23,9 +23,9 @@ from meshswarm.model.disk_use import (
 )
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.disk_needs import held_on
+from meshswarm.store.lookups.disks import held_on
+from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import View
-from meshswarm.store.volume_commands import ForgetVolumes
 
 MAX_TOGETHER = 16
 """How many nodes are asked at once."""

@@ -5,15 +5,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from attrs import Factory, define
 
 from meshswarm.cli.disks.prune_plan import size_cell
-from meshswarm.cli.output import Column, Listing, Row
-from meshswarm.cli.rows import instant, node_name
+from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.cli.terminal.rows import instant, node_name
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.store.disk_needs import Needs, claims, engine_name, tasks_with
+from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
+from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
-from meshswarm.store.volume_rows import RESTORED, names_on, places_of, slot_of
 
 Stored = Mapping[NodeId, Sequence[Item]]
 """The volumes of the nodes that answered."""

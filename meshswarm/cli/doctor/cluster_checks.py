@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_low
 
 from meshswarm.answers import LOCKED, Answer
-from meshswarm.attempts import denied
-from meshswarm.cli import cluster_status
+from meshswarm.calls.attempts import denied
+from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.doctor.address_checks import means_itself
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.cli.doctor.engine_checks import is_too_old, too_old
@@ -13,7 +13,7 @@ from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
-from meshswarm.cli.messages import count
+from meshswarm.cli.terminal.messages import count
 from meshswarm.errors import KeyRefused
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.cli.options import Format, Output, options_of
+from meshswarm.cli.terminal.options import Format, Output, options_of
 
 if TYPE_CHECKING:
     from meshswarm.cli.doctor.finding import Finding
-    from meshswarm.cli.options import Options
-    from meshswarm.cli.output import Row
+    from meshswarm.cli.terminal.options import Options
+    from meshswarm.cli.terminal.output import Row
 
 SETTINGS = Path("/etc/meshswarm/node.toml")
 """The usual place of a node's settings."""
@@ -47,7 +47,7 @@ def doctor(
     Example: `meshswarm doctor`
     """
     from meshswarm.cli.doctor.finding import Level
-    from meshswarm.cli.output import Column, Listing, show, terminal_width
+    from meshswarm.cli.terminal.output import Column, Listing, show, terminal_width
 
     options = options_of(ctx, output)
     findings = examine(options, config)
@@ -67,19 +67,19 @@ def examine(options: "Options", config: Path | None) -> "list[Finding]":
     """
     import os
 
-    from meshswarm.cli.connection import ask
-    from meshswarm.cli.context_files import (
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.contexts.files import (
         choice,
         config_home,
         current,
         dev_contexts,
         named_contexts,
     )
+    from meshswarm.cli.contexts.known_managers import doubt_managers
     from meshswarm.cli.doctor.cluster_checks import check_cluster
     from meshswarm.cli.doctor.gather_cluster import gather_cluster
     from meshswarm.cli.doctor.gather_host import gather_host
     from meshswarm.cli.doctor.host_checks import check_host, of_error
-    from meshswarm.cli.known_managers import doubt_managers
     from meshswarm.errors import MeshswarmError, NotFound
 
     own = [] if os.geteuid() == 0 else [config_home() / SETTINGS.name]
@@ -119,7 +119,7 @@ def _is_there(file: Path) -> bool:
 def in_words(findings: "Sequence[Finding]", width: int | None, *, show_all: bool) -> Iterator[str]:
     """Yield the findings as people read them, errors first."""
     from meshswarm.cli.doctor.finding import Level
-    from meshswarm.cli.tables import hanging
+    from meshswarm.cli.terminal.tables import hanging
 
     for level in (Level.ERROR, Level.WARNING, *([Level.OK] if show_all else [])):
         for finding in findings:

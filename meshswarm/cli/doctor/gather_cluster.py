@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from meshswarm import __version__
 from meshswarm.answers import Answer
-from meshswarm.cli.cluster_status import leader_of
+from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState

@@ -36,7 +36,7 @@ def engine_facts(docker_host: str, environment: Mapping[str, str]) -> EngineFact
             message=os.strerror(error.errno or 0),
             is_installed=is_installed,
         )
-    from meshswarm.agent.runtimes.docker.engine import Engine
+    from meshswarm.agent.runtimes.docker.engine.calls import Engine
     from meshswarm.agent.runtimes.interface import RuntimeFailure
 
     engine = Engine(docker_host, POOL_SIZE)

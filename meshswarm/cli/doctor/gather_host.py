@@ -37,8 +37,8 @@ from meshswarm.mesh.name_resolution import Found, look_up
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
-from meshswarm.node_start import StoredRoster, start_of
-from meshswarm.roster_file import RosterFile
+from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import StoredRoster, start_of
 from meshswarm.settings import Settings, load_settings
 
 ANSWER_S = 4.0

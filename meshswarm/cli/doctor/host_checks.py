@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-from meshswarm.cli.cluster_status import size
+from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.doctor.address_checks import check_peers
 from meshswarm.cli.doctor.engine_checks import check_cgroups, check_engine
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning

@@ -4,8 +4,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshswarm.cli.listing import Filters, Watch, parse_filters
-from meshswarm.cli.options import WAIT_S, Detach, Format, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    Detach,
+    Format,
+    Options,
+    Output,
+    Timeout,
+    options_of,
+)
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -101,7 +109,7 @@ def enable(
 
     Example: `meshswarm entry enable --email ops@example.org`
     """
-    from meshswarm.cli.connection import ask
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.entry.enabling import put_entry
     from meshswarm.cli.entry.option_values import changes_of
 
@@ -137,7 +145,7 @@ def ls(
     """
     import asyncio
 
-    from meshswarm.cli.connection import ask
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.entry import overview
     from meshswarm.cli.entry.deploying import statuses_of
 
@@ -161,8 +169,8 @@ def ls(
 def _show(options: Options, document: dict[str, Any]) -> None:
     from meshswarm.cli.entry import overview
     from meshswarm.cli.entry.deploying import NOT_ENABLED
-    from meshswarm.cli.messages import say
-    from meshswarm.cli.output import show, show_document
+    from meshswarm.cli.terminal.messages import say
+    from meshswarm.cli.terminal.output import show, show_document
 
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, document)
@@ -190,9 +198,9 @@ def renew(
 
     Example: `meshswarm entry renew shop.example.org`
     """
-    from meshswarm.cli.carry_out import carry_out
+    from meshswarm.cli.services.carry_out import carry_out
     from meshswarm.entry.rules import host_name
-    from meshswarm.store.entry_commands import RenewCertificate
+    from meshswarm.store.topics.entry import RenewCertificate
 
     command = RenewCertificate(name=host_name(name))
     carry_out(options_of(ctx, output), lambda _: command, detach=True, timeout_s=WAIT_S)
@@ -206,7 +214,7 @@ def disable(
 
     Example: `meshswarm entry disable`
     """
-    from meshswarm.cli.carry_out import carry_out
     from meshswarm.cli.entry.enabling import removal
+    from meshswarm.cli.services.carry_out import carry_out
 
     carry_out(options_of(ctx, output), removal, detach=detach, timeout_s=timeout)

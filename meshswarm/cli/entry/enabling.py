@@ -7,30 +7,30 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.registries.pins import pinned, present_digest
 from meshswarm.cli.entry.deploying import left_outside, problems_after
 from meshswarm.cli.entry.option_values import AUTHORITIES
 from meshswarm.cli.entry.overview import TABLES, closed_port
-from meshswarm.cli.messages import say
-from meshswarm.cli.options import Options
-from meshswarm.cli.output import show
-from meshswarm.cli.progress import wait
-from meshswarm.cli.registry.deploying import resolved_service
-from meshswarm.cli.rows import effects
-from meshswarm.cli.wait_state import Goal
+from meshswarm.cli.registries.deploying import resolved_service
+from meshswarm.cli.services.wait_state import Goal
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Options
+from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.progress import wait
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
-from meshswarm.control.filters import holds
+from meshswarm.control.scheduling.filters import holds
 from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import Source, route, sources_of
 from meshswarm.entry.services import attached, labels_of, owner_of, shared_ports, trespasses
-from meshswarm.entry.traefik import START_FILE, service_of, start_file
 from meshswarm.errors import Conflict, Invalid, RolledBack
+from meshswarm.features.entry.decide.traefik import START_FILE, service_of, start_file
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.resolve import Resolve
-from meshswarm.registries.pins import pinned, present_digest
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
-from meshswarm.store.entry_commands import ConfigureEntry
 from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.topics.entry import ConfigureEntry
 from meshswarm.store.view import View
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import typer
 
-from meshswarm.compose import parse_text
+from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.entry import ENTRY, EntrySettings
 

@@ -8,12 +8,12 @@ import typer
 from attrs import asdict
 
 from meshswarm.cli.entry.deploying import left_outside, reported
-from meshswarm.cli.listing import Filter
-from meshswarm.cli.output import Column, Listing, Row
-from meshswarm.cli.rows import instant
-from meshswarm.entry import orders
+from meshswarm.cli.terminal.listing import Filter
+from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.cli.terminal.rows import instant
 from meshswarm.entry.labels import Router, site_of
 from meshswarm.entry.routing import Routed, route, sources_of
+from meshswarm.features.entry.decide import orders
 from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus
 from meshswarm.model.network import Protocol

@@ -19,7 +19,7 @@ from typing import Any
 
 import typer
 
-from meshswarm.cli.options import Options
+from meshswarm.cli.terminal.options import Options
 from meshswarm.client import LIMITS, Client
 from meshswarm.errors import Invalid, MeshswarmError, to_wire
 from meshswarm.ids import ClientId, NodeId, digest_id

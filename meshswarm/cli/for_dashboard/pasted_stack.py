@@ -3,20 +3,20 @@
 from collections.abc import Iterator
 from typing import Any
 
-from meshswarm.cli.connection import ask
-from meshswarm.cli.deploy import put_stack
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.for_dashboard.forecasts import outcome
-from meshswarm.cli.messages import count, say
-from meshswarm.cli.options import WAIT_S, Options
-from meshswarm.cli.plan import plan_and_forecast
-from meshswarm.cli.project import removed_by
-from meshswarm.cli.rows import node_name
-from meshswarm.cli.stack_plan import PlannedService
+from meshswarm.cli.stacks.deploy import put_stack
+from meshswarm.cli.stacks.plan import plan_and_forecast
+from meshswarm.cli.stacks.project import removed_by
+from meshswarm.cli.stacks.stack_plan import PlannedService
+from meshswarm.cli.terminal.messages import count, say
+from meshswarm.cli.terminal.options import WAIT_S, Options
+from meshswarm.cli.terminal.rows import node_name
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.pasted import load_pasted
 from meshswarm.errors import Conflict
-from meshswarm.sim.serving_chart import slot_rows
+from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.store.view import Table, View
 
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.options import Options, Output, options_of
+from meshswarm.cli.terminal.options import Options, Output, options_of
 
 if TYPE_CHECKING:
     from meshswarm.cli.pools.settings import Flags
@@ -153,11 +153,11 @@ def autoscale(
 
 def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: bool) -> None:
     """Create or change the pool; without flags, delete it."""
-    from meshswarm.cli.connection import ask
-    from meshswarm.cli.output import show
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.pools.settings import spec_of
-    from meshswarm.cli.rows import effects
-    from meshswarm.store.pool_commands import PutPool, RemovePool
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.store.topics.pools import PutPool, RemovePool
     from meshswarm.store.view import Table
 
     async def change(client: "Client") -> "Outcome":
@@ -171,13 +171,13 @@ def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: 
 
 
 def _show(options: Options, name: str | None) -> None:
-    from meshswarm.cli.connection import ask
-    from meshswarm.cli.messages import now_ms
-    from meshswarm.cli.output import show
+    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.pools import rows
-    from meshswarm.control.pools.steps import TABLES
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.cli.terminal.output import show
     from meshswarm.errors import NotFound
-    from meshswarm.store.lookup import meant
+    from meshswarm.features.pools.decide.steps import TABLES
+    from meshswarm.store.lookups.names import meant
     from meshswarm.store.view import Table
 
     async def read(client: "Client") -> "View":

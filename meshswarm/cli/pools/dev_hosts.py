@@ -10,13 +10,13 @@ from meshswarm.cli.dev import control, processes
 from meshswarm.cli.dev import layout as layouts
 from meshswarm.cli.dev.hosts import Remains
 from meshswarm.cli.dev.layout import Layout, NodeFiles
-from meshswarm.cli.joining import PATIENCE_S, write_member
-from meshswarm.cli.new_node import Place
+from meshswarm.cli.nodes.joining import PATIENCE_S, write_member
+from meshswarm.cli.nodes.new_node import Place
 from meshswarm.cli.pools.requests import Request
+from meshswarm.cluster.members.join_token import token_in
 from meshswarm.errors import Conflict
-from meshswarm.join_token import token_in
-from meshswarm.joining import ask_to_join, own_keys
-from meshswarm.pasted_line import JOIN_TOKEN, decode
+from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
+from meshswarm.node.joining import ask_to_join, own_keys
 from meshswarm.settings import load_settings
 
 

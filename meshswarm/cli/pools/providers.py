@@ -85,8 +85,8 @@ def docker(
 
 def _serve(verb: Word, hosts: "Hosts") -> None:
     """Carry out the request. An error is one line, since the leader reports only the last one."""
-    from meshswarm.cli.messages import say
     from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, request_in
+    from meshswarm.cli.terminal.messages import say
     from meshswarm.errors import MeshswarmError
 
     try:

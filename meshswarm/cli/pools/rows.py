@@ -3,15 +3,15 @@
 import shlex
 from typing import Any
 
-from meshswarm.cli.messages import age
-from meshswarm.cli.options import Format, Options
-from meshswarm.cli.output import WHOLE, Column, Listing, Row, cell, show, terminal_width
-from meshswarm.cli.tables import hanging
+from meshswarm.cli.terminal.messages import age
+from meshswarm.cli.terminal.options import Format, Options
+from meshswarm.cli.terminal.output import WHOLE, Column, Listing, Row, cell, show, terminal_width
+from meshswarm.cli.terminal.tables import hanging
 from meshswarm.control.durations import span
-from meshswarm.control.pools.down_hosts import down_in_pool
-from meshswarm.control.pools.draft import Draft
-from meshswarm.control.pools.provider_answers import named, tell_unknown
-from meshswarm.control.pools.steps import decide_pool
+from meshswarm.features.pools.decide.down_hosts import down_in_pool
+from meshswarm.features.pools.decide.draft import Draft
+from meshswarm.features.pools.decide.provider_answers import named, tell_unknown
+from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.model.node_pool import NodePool, PoolNode, PoolPhase
 from meshswarm.reports.wording import instant, size
 from meshswarm.store.view import View

@@ -7,8 +7,8 @@ from typing import TypeVar
 import typer
 from attrs import frozen
 
-from meshswarm.cli.service_update.spec_edits import labelled, parsed
-from meshswarm.compose import parse_text
+from meshswarm.cli.services.update.spec_edits import labelled, parsed
+from meshswarm.compose.attributes import parse_text
 from meshswarm.errors import Invalid
 from meshswarm.model.alert_target import words_of
 from meshswarm.model.node import ARCHITECTURES

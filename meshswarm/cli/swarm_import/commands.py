@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.messages import count, say
+from meshswarm.cli.terminal.messages import count, say
 from meshswarm.errors import MeshswarmError
 
 app = typer.Typer(no_args_is_help=True, help="Write Compose files for what another system runs.")
@@ -40,10 +40,10 @@ def swarm(
 
     Example: `meshswarm import swarm ./stacks`
     """
-    from meshswarm.agent.builds.client_engine import use_docker_context
     from meshswarm.agent.runtimes.docker.swarm_reading import read_swarm
     from meshswarm.cli.swarm_import.files import TODO, files_of
-    from meshswarm.cli.whole_file import check_target, written
+    from meshswarm.cli.terminal.whole_file import check_target, written
+    from meshswarm.features.builds.agent.client_engine import use_docker_context
 
     if not host:
         use_docker_context()

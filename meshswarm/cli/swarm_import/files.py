@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from meshswarm.agent.runtimes.docker.swarm_reading import SwarmObjects
 from meshswarm.cli.swarm_import import todo
 from meshswarm.cli.swarm_import.stack import StackFile, project_name, stack_of
-from meshswarm.cli.yaml_documents import write_yaml
+from meshswarm.cli.terminal.yaml_documents import write_yaml
 from meshswarm.compose.load import load
 from meshswarm.errors import Invalid
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from meshswarm.cluster.divergence_note import read_note
+from meshswarm.cluster.consensus.divergence_note import read_note
 from meshswarm.cluster.journal.recovery import LOCK, MARK, OLD_DATABASE, Evidence, gather, stored
 from meshswarm.cluster.journal.scan import Contents, segment_numbers
 from meshswarm.cluster.journal.segments import log_bytes
-from meshswarm.cluster.snapshot_files import SnapshotName, check_snapshot
+from meshswarm.cluster.snapshots.files import SnapshotName, check_snapshot
 from meshswarm.errors import Corrupt, Denied, NotFound, Unavailable
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import HardState

@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 
 from meshswarm.cluster.journal.records import Head, head_bytes
 from meshswarm.cluster.journal.recovery import Opened
-from meshswarm.cluster.snapshot_files import Stored, adopt_part
+from meshswarm.cluster.snapshots.files import Stored, adopt_part
 from meshswarm.ids import Index
 from meshswarm.raft.types import Entry, HardState, SnapshotMeta
 

@@ -30,17 +30,12 @@ from meshswarm.cluster.journal.records import Head
 from meshswarm.cluster.journal.recovery import Damage, Opened, Recovered, open_directory
 from meshswarm.cluster.journal.renewal import Renewal
 from meshswarm.cluster.journal.segments import Log, log_bytes
-from meshswarm.cluster.snapshot_files import (
-    SnapshotName,
-    Stored,
-    prune_snapshots,
-    write_snapshot,
-)
-from meshswarm.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.cluster.snapshots.files import SnapshotName, Stored, prune_snapshots, write_snapshot
 from meshswarm.errors import Unavailable
+from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, NodeId
+from meshswarm.pacing.thread_pace import unhurried
 from meshswarm.raft.types import ConfState, Entry, SnapshotMeta
-from meshswarm.thread_pace import unhurried
 
 __all__ = ["Damage", "Journal", "JournalWrite", "Recovered"]
 

@@ -20,9 +20,15 @@ from typing import cast
 
 from attrs import define, frozen
 
-from meshswarm import codec
-from meshswarm.encryption.data_keys import ID_BYTES, NO_KEYS, OVERHEAD_BYTES, DataKey, KeyRing
 from meshswarm.errors import Conflict, Corrupt
+from meshswarm.formats import codec
+from meshswarm.formats.encryption.data_keys import (
+    ID_BYTES,
+    NO_KEYS,
+    OVERHEAD_BYTES,
+    DataKey,
+    KeyRing,
+)
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import ConfState, Entry, EntryKind, HardState
 

@@ -11,7 +11,7 @@ that it no longer knows.
     journal.mark    a copy of the newest head (`mark`)
     snapshot-I-T    the state after entry I of term T (`snapshot_files`); `.part`: being received
     log.damaged-N   a folder with a damaged log
-    keys            the data keys of all these files (`encryption.key_file`)
+    keys            the data keys of all these files (`formats.encryption.key_file`)
 """
 
 import fcntl
@@ -27,7 +27,7 @@ from meshswarm.cluster.journal.mark import Mark, MarkFile, read_mark, sync_direc
 from meshswarm.cluster.journal.records import Head, Identity, head_bytes, other_format
 from meshswarm.cluster.journal.scan import Contents, examine, segment_name, segment_numbers
 from meshswarm.cluster.journal.segments import Log
-from meshswarm.cluster.snapshot_files import (
+from meshswarm.cluster.snapshots.files import (
     SnapshotName,
     Stored,
     check_snapshot,
@@ -35,10 +35,10 @@ from meshswarm.cluster.snapshot_files import (
     prune_snapshots,
     remove_unfinished,
 )
-from meshswarm.encryption.data_keys import NO_KEYS, DataKey, KeyRing
-from meshswarm.encryption.key_file import KeyFile
-from meshswarm.encryption.sealed_file import read_head
 from meshswarm.errors import Conflict, Corrupt
+from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import KeyFile
+from meshswarm.formats.encryption.sealed_file import read_head
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import ConfState, Entry, HardState
 

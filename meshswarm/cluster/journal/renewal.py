@@ -14,10 +14,10 @@ from typing import Protocol, TypeVar
 from meshswarm.cluster.journal.records import Segment, read_segment
 from meshswarm.cluster.journal.segment_copy import Copy, copy_segment
 from meshswarm.cluster.journal.segments import Log
-from meshswarm.cluster.snapshot_files import SnapshotName, list_snapshots, renew_snapshot
-from meshswarm.encryption.key_file import KeyFile
-from meshswarm.encryption.sealed_file import read_head
+from meshswarm.cluster.snapshots.files import SnapshotName, list_snapshots, renew_snapshot
 from meshswarm.errors import Conflict, Corrupt, Unavailable
+from meshswarm.formats.encryption.key_file import KeyFile
+from meshswarm.formats.encryption.sealed_file import read_head
 
 log = logging.getLogger("meshswarm.journal")
 

@@ -26,8 +26,8 @@ from meshswarm.cluster.journal.records import (
     record_at,
     records_after,
 )
-from meshswarm.encryption.data_keys import NO_KEYS, KeyRing
 from meshswarm.errors import Corrupt
+from meshswarm.formats.encryption.data_keys import NO_KEYS, KeyRing
 from meshswarm.raft.types import Entry
 
 MAX_SEGMENT_BYTES = 512 << 20

@@ -21,9 +21,9 @@ from meshswarm.cluster.journal.records import (
     records_after,
 )
 from meshswarm.cluster.journal.scan import segment_name
-from meshswarm.encryption.data_keys import DataKey
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.thread_pace import unhurried
+from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.pacing.thread_pace import unhurried
 
 log = logging.getLogger("meshswarm.journal")
 

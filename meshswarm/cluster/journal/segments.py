@@ -43,8 +43,8 @@ from meshswarm.cluster.journal.scan import (
     segment_numbers,
 )
 from meshswarm.cluster.journal.segment_copy import Copy
-from meshswarm.encryption.data_keys import DataKey
 from meshswarm.errors import Corrupt
+from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.ids import Index
 from meshswarm.raft.types import Entry
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 if TYPE_CHECKING:
-    from meshswarm.compose.cursor import Shape
+    from meshswarm.compose.attributes.located_value import Shape
 
 
 class Support(Enum):

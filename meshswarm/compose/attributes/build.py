@@ -1,9 +1,10 @@
 """The attributes under `build`."""
 
-from meshswarm.compose import container, files, image_builds, value_types
+from meshswarm.compose.attributes import container, value_types
 from meshswarm.compose.attributes.notation import Rows, under, yes
 from meshswarm.compose.attributes.stored_objects import USE
-from meshswarm.compose.value_types import flag, list_of, text
+from meshswarm.compose.attributes.value_types import flag, list_of, text
+from meshswarm.compose.convert import files, image_builds
 
 BUILD: Rows = (
     yes("context", text, "The folder or repository with the sources"),

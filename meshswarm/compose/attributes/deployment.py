@@ -1,10 +1,9 @@
 """The attributes under `deploy`: number of tasks, resources, restarts, placement and rollouts."""
 
-from meshswarm.compose import parse_text, placements, value_types
+from meshswarm.compose.attributes import parse_text, value_types
 from meshswarm.compose.attributes.notation import Rows, refused, under, yes
 from meshswarm.compose.attributes.probes import MAX_COUNT
-from meshswarm.compose.diagnostics import NotRunnable
-from meshswarm.compose.value_types import (
+from meshswarm.compose.attributes.value_types import (
     choice,
     different,
     list_of,
@@ -14,6 +13,8 @@ from meshswarm.compose.value_types import (
     whole,
     written,
 )
+from meshswarm.compose.convert import placements
+from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import Mode, RestartCondition

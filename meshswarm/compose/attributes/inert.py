@@ -1,8 +1,7 @@
 """The shapes of attributes that have no effect here. They refuse what Compose refuses."""
 
-from meshswarm.compose.cursor import Cursor
-from meshswarm.compose.diagnostics import Unfit
-from meshswarm.compose.value_types import (
+from meshswarm.compose.attributes.located_value import Cursor
+from meshswarm.compose.attributes.value_types import (
     anything,
     applied,
     command,
@@ -13,6 +12,7 @@ from meshswarm.compose.value_types import (
     strict_flag,
     text,
 )
+from meshswarm.compose.diagnostics import Unfit
 
 _ACTIONS = ("rebuild", "sync", "restart", "sync+restart", "sync+exec")
 _WITHOUT_TARGET = ("rebuild", "restart")

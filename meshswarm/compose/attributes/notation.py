@@ -3,7 +3,7 @@
 from attrs import evolve
 
 from meshswarm.compose.attributes.attribute import Attribute, Support
-from meshswarm.compose.cursor import Shape
+from meshswarm.compose.attributes.located_value import Shape
 
 Rows = tuple[Attribute, ...]
 

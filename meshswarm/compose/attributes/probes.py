@@ -1,9 +1,10 @@
 """The attributes of health checks: `healthcheck`, and the probes under `x-meshswarm`."""
 
-from meshswarm.compose import health, value_types
+from meshswarm.compose.attributes import value_types
 from meshswarm.compose.attributes.notation import Rows, under, yes
+from meshswarm.compose.attributes.value_types import section, whole, written
+from meshswarm.compose.convert import health
 from meshswarm.compose.diagnostics import NotRunnable
-from meshswarm.compose.value_types import section, whole, written
 
 MAX_COUNT = 1_000_000
 """The largest number of replicas, retries, attempts or processes."""

@@ -1,8 +1,8 @@
 """The attributes of a published port in its long form."""
 
-from meshswarm.compose import ports
 from meshswarm.compose.attributes.notation import Rows, yes
-from meshswarm.compose.value_types import choice, text, whole
+from meshswarm.compose.attributes.value_types import choice, text, whole
+from meshswarm.compose.convert import ports
 
 PORT: Rows = (
     yes("target", whole(1, 65535), "The port of the container"),

@@ -1,8 +1,9 @@
 """The attributes of objects that outlive tasks: volumes, networks, configs and secrets."""
 
-from meshswarm.compose import files, networks, value_types
+from meshswarm.compose.attributes import value_types
 from meshswarm.compose.attributes.notation import Rows, ignored, later, refused, under, yes
-from meshswarm.compose.value_types import text, written
+from meshswarm.compose.attributes.value_types import text, written
+from meshswarm.compose.convert import files, networks
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 
 VOLUME: Rows = (

@@ -4,24 +4,7 @@ There is one row for each attribute. The loader uses only this table to read, re
 attributes, and the reference is this table as text. To support another attribute, change its row.
 """
 
-from meshswarm.compose import (
-    autoscale,
-    container,
-    dependencies,
-    files,
-    http,
-    image_builds,
-    job_triggers,
-    links,
-    mounts,
-    networks,
-    parse_text,
-    placements,
-    ports,
-    value_types,
-    volumes_from,
-)
-from meshswarm.compose.attributes import inert
+from meshswarm.compose.attributes import container, inert, parse_text, value_types
 from meshswarm.compose.attributes.attribute import Table
 from meshswarm.compose.attributes.build import BUILD
 from meshswarm.compose.attributes.deployment import DEPLOY, OWN_ROLLOUT, UPDATE
@@ -33,8 +16,7 @@ from meshswarm.compose.attributes.notation import yes as _yes
 from meshswarm.compose.attributes.probes import HEALTHCHECK, MAX_COUNT, PROBES
 from meshswarm.compose.attributes.published_ports import PORT
 from meshswarm.compose.attributes.stored_objects import CONFIG, NETWORK, SECRET, USE, VOLUME
-from meshswarm.compose.diagnostics import NotRunnable
-from meshswarm.compose.value_types import (
+from meshswarm.compose.attributes.value_types import (
     choice,
     list_of,
     names_of,
@@ -44,6 +26,21 @@ from meshswarm.compose.value_types import (
     whole,
     written,
 )
+from meshswarm.compose.convert import (
+    autoscale,
+    dependencies,
+    files,
+    http,
+    image_builds,
+    job_triggers,
+    links,
+    mounts,
+    networks,
+    placements,
+    ports,
+    volumes_from,
+)
+from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.job import Concurrency, MissedFires
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import LostNode

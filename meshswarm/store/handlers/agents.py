@@ -8,8 +8,8 @@ from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
-from meshswarm.store.node_commands import AnnounceRestart
 from meshswarm.store.task_rows import altered
+from meshswarm.store.topics.nodes import AnnounceRestart
 from meshswarm.store.transaction import Transaction
 
 Effects = tuple[tuple[str, str], ...]

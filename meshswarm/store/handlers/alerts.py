@@ -11,14 +11,14 @@ from attrs import evolve
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import RECEIVER_NAME, AlertChange, Notification, Receiver
-from meshswarm.store.alert_commands import (
+from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.topics.alerts import (
     ChangeAlerts,
     CheckReceiver,
     PutReceiver,
     RecordDelivery,
     RemoveReceiver,
 )
-from meshswarm.store.alert_rows import queue_of
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

@@ -4,7 +4,7 @@ secrets share."""
 from collections.abc import Sequence
 
 from meshswarm.errors import Invalid, MeshswarmError
-from meshswarm.making import maker
+from meshswarm.formats.making import maker
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind
 from meshswarm.store.commands import PutConfig

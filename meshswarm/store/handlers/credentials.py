@@ -13,7 +13,7 @@ from meshswarm.model.credential import (
     credential_id,
 )
 from meshswarm.model.member import Member, MemberRole
-from meshswarm.store.credential_commands import EndCredentials, PutCredential, StartSession
+from meshswarm.store.topics.credentials import EndCredentials, PutCredential, StartSession
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

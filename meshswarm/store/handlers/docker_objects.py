@@ -7,8 +7,9 @@ from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.store.commands import PutService, RestartService, ResumeRollout, RollBackService
-from meshswarm.store.docker_commands import DeclareNetwork, PostService, RemoveNetwork
-from meshswarm.store.handlers import cron_services, rollouts, users
+from meshswarm.store.handlers import cron_services, rollouts
+from meshswarm.store.handlers import services as users
+from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService, RemoveNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

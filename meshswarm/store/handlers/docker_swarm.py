@@ -6,10 +6,11 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.docker_swarm import SWARM, DockerSwarm
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.docker_swarm_commands import LeaveDockerSwarm, PostNode, PutDockerSwarm
-from meshswarm.store.docker_swarm_rows import count_nodes, swarm_of, wanted_role
-from meshswarm.store.handlers import files, members, users
-from meshswarm.store.member_commands import SetMemberRole
+from meshswarm.store.handlers import files, members
+from meshswarm.store.handlers import services as users
+from meshswarm.store.lookups.docker_swarm import count_nodes, swarm_of, wanted_role
+from meshswarm.store.topics.docker_swarm import LeaveDockerSwarm, PostNode, PutDockerSwarm
+from meshswarm.store.topics.members import SetMemberRole
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

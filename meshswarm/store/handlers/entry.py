@@ -4,7 +4,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.entry import ENTRY, HttpEntry
-from meshswarm.store.entry_commands import (
+from meshswarm.store.topics.entry import (
     ConfigureEntry,
     ForgetCertificate,
     PutAcmeAccount,

@@ -18,7 +18,7 @@ from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.commands import PutSecret, PutSecretsKey, RemoveConfig, RemoveSecret
-from meshswarm.store.docker_commands import ReleaseFile
+from meshswarm.store.topics.docker_objects import ReleaseFile
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View, revision_key
 

@@ -15,8 +15,8 @@ from meshswarm.model.image import (
     repository_of,
     short,
 )
-from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
-from meshswarm.store.image_rows import pinned_digests, users_of
+from meshswarm.store.lookups.images import pinned_digests, users_of
+from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -2,7 +2,7 @@
 
 from meshswarm.errors import Conflict
 from meshswarm.model.cluster_lock import ClusterLock
-from meshswarm.store.lock_commands import LockCluster, UnlockCluster
+from meshswarm.store.topics.locks import LockCluster, UnlockCluster
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

@@ -10,7 +10,8 @@ from meshswarm.model.access import AccessRole
 from meshswarm.model.member import JoinToken, Member, MemberRole
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.store.handlers.nodes import refuse_live_volumes, remove_node
-from meshswarm.store.member_commands import (
+from meshswarm.store.lookups.pools import holder_of
+from meshswarm.store.topics.members import (
     FinishRemoval,
     ImportMembers,
     JoinCluster,
@@ -22,7 +23,6 @@ from meshswarm.store.member_commands import (
     SetMemberAddress,
     SetMemberRole,
 )
-from meshswarm.store.pool_rows import holder_of
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

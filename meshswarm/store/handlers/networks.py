@@ -11,8 +11,8 @@ from meshswarm.ids import TaskId
 from meshswarm.model import addresses
 from meshswarm.model.network import Network
 from meshswarm.model.task import Task
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.task_rows import altered
+from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -5,7 +5,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.volumes import forget_node_volumes
-from meshswarm.store.node_commands import ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 

@@ -21,9 +21,9 @@ from meshswarm.model.node_pool import (
     PoolSpec,
 )
 from meshswarm.store.handlers.members import expel_worker, put_join_token
-from meshswarm.store.member_commands import PutJoinToken
-from meshswarm.store.pool_commands import PutPool, PutPoolToken, RemovePool, StepPool
-from meshswarm.store.pool_rows import why_kept
+from meshswarm.store.lookups.pools import why_kept
+from meshswarm.store.topics.members import PutJoinToken
+from meshswarm.store.topics.pools import PutPool, PutPoolToken, RemovePool, StepPool
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

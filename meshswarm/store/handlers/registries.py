@@ -4,7 +4,7 @@ from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.registry import host_of
-from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

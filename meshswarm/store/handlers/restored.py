@@ -8,7 +8,7 @@ from meshswarm.errors import Conflict
 from meshswarm.ids import node_id_of
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.members import import_members
-from meshswarm.store.member_commands import BeginAnew, ImportMembers
+from meshswarm.store.topics.members import BeginAnew, ImportMembers
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 

@@ -7,8 +7,8 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import ServiceId
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.store.job_commands import CancelRun, SetRun
 from meshswarm.store.revisions import put_revision
+from meshswarm.store.topics.jobs import CancelRun, SetRun
 from meshswarm.store.transaction import Transaction
 
 Effects = tuple[tuple[str, str], ...]

@@ -10,10 +10,10 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
+from meshswarm.store.lookups.volumes import name_for, names_on, slot_of
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
-from meshswarm.store.volume_rows import name_for, names_on, slot_of
 
 Effects = tuple[tuple[str, str], ...]
 

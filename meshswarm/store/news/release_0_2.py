@@ -23,9 +23,10 @@ from meshswarm.store.commands import (
     CreateTask,
     RetryService,
 )
-from meshswarm.store.entry_commands import EntryCommand
-from meshswarm.store.lock_commands import LockCluster, UnlockCluster
-from meshswarm.store.member_commands import (
+from meshswarm.store.news.news import News
+from meshswarm.store.topics.entry import EntryCommand
+from meshswarm.store.topics.locks import LockCluster, UnlockCluster
+from meshswarm.store.topics.members import (
     BeginAnew,
     FinishRemoval,
     ImportMembers,
@@ -38,11 +39,10 @@ from meshswarm.store.member_commands import (
     SetMemberAddress,
     SetMemberRole,
 )
-from meshswarm.store.network_commands import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.news.news import News
-from meshswarm.store.node_commands import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Table
-from meshswarm.store.volume_commands import ForgetVolumes, HoldVolumes
 
 NEWS = News(
     classes=frozenset(

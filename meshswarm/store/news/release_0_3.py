@@ -33,19 +33,19 @@ from meshswarm.model.task import Reason
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
-from meshswarm.store.alert_commands import AlertCommand
-from meshswarm.store.autoscale_commands import StepReplicas
-from meshswarm.store.credential_commands import CredentialCommand
-from meshswarm.store.docker_commands import DockerCommand
-from meshswarm.store.docker_swarm_commands import DockerSwarmCommand
-from meshswarm.store.image_commands import NameImage, PutImage, RemoveImage
-from meshswarm.store.member_commands import RemoveMember
 from meshswarm.store.news.news import News
-from meshswarm.store.pool_commands import PoolCommand
-from meshswarm.store.registry_commands import PutRegistryLogin, RemoveRegistryLogin
-from meshswarm.store.transfer_commands import TransferCommand
+from meshswarm.store.topics.alerts import AlertCommand
+from meshswarm.store.topics.autoscale import StepReplicas
+from meshswarm.store.topics.credentials import CredentialCommand
+from meshswarm.store.topics.docker_objects import DockerCommand
+from meshswarm.store.topics.docker_swarm import DockerSwarmCommand
+from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
+from meshswarm.store.topics.members import RemoveMember
+from meshswarm.store.topics.pools import PoolCommand
+from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.topics.volume_transfers import TransferCommand
+from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table
-from meshswarm.store.volume_commands import ForgetVolumes
 
 NEWS = News(attributes={TaskSpec: frozenset({"image_digest"})})
 NEWS |= News(attributes={NodeDescription: frozenset({"low_disk", "images"})})

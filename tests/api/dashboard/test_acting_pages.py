@@ -13,7 +13,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PutService, RegisterNode
-from meshswarm.store.volume_commands import HoldVolumes
+from meshswarm.store.topics.volumes import HoldVolumes
 from tests.support.browser import PHONE, Forwarder, browsing
 from tests.support.builders import service_spec
 from tests.support.dev import dev_cluster, eventually, is_alive

@@ -4,9 +4,9 @@ import json
 
 from meshswarm.api.dashboard import chart
 from meshswarm.cli.for_dashboard.forecasts import outcome
+from meshswarm.forecast.forecast import Managers, Question, forecast
+from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.model.node import Availability
-from meshswarm.sim.forecast import Managers, Question, forecast
-from meshswarm.sim.serving_chart import slot_rows
 from meshswarm.store.commands import RemoveService, ScaleService, UpdateNode
 from tests.support.builders import NOW_MS, node, service, task, view
 

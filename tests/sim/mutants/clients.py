@@ -7,16 +7,15 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.cluster import early_apply
-from meshswarm.cluster.driver import Driver, Waiter
-from meshswarm.cluster.proposals import Proposals
+from meshswarm.cluster.consensus import early_apply
+from meshswarm.cluster.consensus.driver import Driver, Waiter
+from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, Term
 from meshswarm.raft import reads
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.reads import Reads
 from meshswarm.raft.ready import ReadState
-from meshswarm.sim import network
 from meshswarm.store import apply as store_apply
 from meshswarm.store.apply import Applied
 from meshswarm.store.commands import decode_command
@@ -24,6 +23,7 @@ from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import ClientSession, Outcome
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
+from tools.sim import network
 
 
 def reads_what_is_there(patch: pytest.MonkeyPatch) -> None:

@@ -3,8 +3,12 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control import decide, drain, rebalance, rollout, rollout_turns, schedule
+from meshswarm.control import decide
+from meshswarm.control.nodes import drain
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts import rollout
+from meshswarm.control.rollouts import turns as rollout_turns
+from meshswarm.control.scheduling import rebalance, schedule
 from meshswarm.ids import TaskId
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.task import Task

@@ -7,7 +7,10 @@ import pytest
 from attrs import evolve
 from immutables import Map
 
-from meshswarm.cluster import manager_node, snapshot_schedule
+from meshswarm.cluster import manager_node
+from meshswarm.cluster.snapshots import schedule as snapshot_schedule
+from meshswarm.forecast.clock import EventLoop, Work
+from meshswarm.forecast.disk import Disk, Write
 from meshswarm.ids import Index
 from meshswarm.raft import outbox
 from meshswarm.raft.core import RaftCore
@@ -15,8 +18,6 @@ from meshswarm.raft.log import RaftLog
 from meshswarm.raft.messages import AppendReply, Message, RequestVote, VoteReply
 from meshswarm.raft.ready import Ready
 from meshswarm.raft.types import SnapshotMeta
-from meshswarm.sim.clock import EventLoop, Work
-from meshswarm.sim.disk import Disk, Write
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_slices
 

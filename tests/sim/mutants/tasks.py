@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from meshswarm.agent.supervisor import Supervisor
-from meshswarm.cluster.agent_sessions import AgentSessions
-from meshswarm.cluster.proposals import Proposals
-from meshswarm.control.slots import Slot
+from meshswarm.cluster.agents.sessions import AgentSessions
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.control.services.slots import Slot
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.assignments import AssignmentChange

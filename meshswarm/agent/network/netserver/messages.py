@@ -8,8 +8,8 @@ import asyncio
 import socket
 from collections.abc import Mapping
 
-from meshswarm import codec
 from meshswarm.agent.network.netserver.sockets import read_exactly
+from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Served
 

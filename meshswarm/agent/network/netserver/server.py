@@ -12,12 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshswarm import codec
 from meshswarm.agent.network.netserver import messages, shared_ports, sockets, tcp, udp
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
 from meshswarm.agent.network.netserver.sockets import Acceptor, Receiver
 from meshswarm.agent.network.netserver.targets import Targets
+from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Forward, Served
 

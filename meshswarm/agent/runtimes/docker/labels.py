@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from meshswarm.agent.runtimes.docker.container_spec import PREFIX
+from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
 
 TOOLS_OWN = (PREFIX, "com.docker.")
 """Prefixes of labels that this agent, the engine or Docker Compose set by themselves."""

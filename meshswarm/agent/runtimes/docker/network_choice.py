@@ -9,9 +9,9 @@ import json
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from meshswarm.agent.runtimes.docker.container_spec import NETWORK_LABEL, PREFIX
-from meshswarm.agent.runtimes.docker.descriptions import slot_of
-from meshswarm.agent.runtimes.docker.engine import Json
+from meshswarm.agent.runtimes.docker.containers.spec import NETWORK_LABEL, PREFIX
+from meshswarm.agent.runtimes.docker.engine.calls import Json
+from meshswarm.agent.runtimes.docker.engine.descriptions import slot_of
 from meshswarm.agent.runtimes.docker.labels import differences_of as label_differences_of
 from meshswarm.agent.runtimes.interface import Place
 from meshswarm.ids import NodeId, ServiceId, TaskId

@@ -23,9 +23,10 @@ from attrs import evolve, frozen
 
 from meshswarm.agent import host_claims
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.docker import container_spec, network_choice
 from meshswarm.agent.runtimes.docker import labels as docker_labels
-from meshswarm.agent.runtimes.docker.engine import Engine, Json
+from meshswarm.agent.runtimes.docker import network_choice
+from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.network import NetworkUse

@@ -16,32 +16,28 @@ from typing import Any, TypeVar
 
 from attrs import evolve
 
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.docker import (
-    container_options,
-    container_spec,
-    descriptions,
-    hooks,
-    limits,
-    pipes,
-)
 from meshswarm.agent.runtimes.docker.cleanup import Sweeper
-from meshswarm.agent.runtimes.docker.cli_settings import proxies_for
-from meshswarm.agent.runtimes.docker.container_options import PRE_START
-from meshswarm.agent.runtimes.docker.engine import Engine, Json
-from meshswarm.agent.runtimes.docker.errors import about_source
-from meshswarm.agent.runtimes.docker.images import Images
+from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
+from meshswarm.agent.runtimes.docker.containers import options as container_options
+from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.containers.options import PRE_START
+from meshswarm.agent.runtimes.docker.containers.output import Output
+from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
+from meshswarm.agent.runtimes.docker.containers.pre_start_spec import Step, spec_of, steps_of
+from meshswarm.agent.runtimes.docker.containers.start_interval import EarlyChecks
+from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits
+from meshswarm.agent.runtimes.docker.engine import descriptions
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
+from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
+from meshswarm.agent.runtimes.docker.engine.errors import about_source
+from meshswarm.agent.runtimes.docker.images.pinned import PinnedImages, with_image
+from meshswarm.agent.runtimes.docker.images.shared_pulls import Images
 from meshswarm.agent.runtimes.docker.networks import Networks
-from meshswarm.agent.runtimes.docker.output import Output
-from meshswarm.agent.runtimes.docker.pinned_images import PinnedImages, with_image
-from meshswarm.agent.runtimes.docker.pre_start import PreStart
-from meshswarm.agent.runtimes.docker.pre_start_spec import Step, spec_of, steps_of
-from meshswarm.agent.runtimes.docker.start_interval import EarlyChecks
-from meshswarm.agent.runtimes.docker.start_permits import StartPermits
-from meshswarm.agent.runtimes.docker.volume_content import Seeds
-from meshswarm.agent.runtimes.docker.volumes import Volumes
+from meshswarm.agent.runtimes.docker.volumes.content import Seeds
+from meshswarm.agent.runtimes.docker.volumes.task_volumes import Volumes
 from meshswarm.agent.runtimes.docker.watch import Watch
 from meshswarm.agent.runtimes.docker_background import Background
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats

@@ -6,8 +6,8 @@ from typing import Any
 from attrs import frozen
 from docker import errors
 
-from meshswarm.agent.runtimes.docker.clients import USUAL_SOCKET, clients_of
-from meshswarm.agent.runtimes.docker.engine_connection import cause_of
+from meshswarm.agent.runtimes.docker.engine.clients import USUAL_SOCKET, clients_of
+from meshswarm.agent.runtimes.docker.engine.connection import cause_of
 from meshswarm.errors import Unavailable
 
 ANSWER_S = 60.0

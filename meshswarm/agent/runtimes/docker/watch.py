@@ -13,9 +13,10 @@ from typing import Any
 from attrs import Factory, define, evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.docker import container_spec, descriptions
-from meshswarm.agent.runtimes.docker.engine import Engine, Json
-from meshswarm.agent.runtimes.docker.streams import end, next_of
+from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.engine import descriptions
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
+from meshswarm.agent.runtimes.docker.engine.streams import end, next_of
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import TaskId

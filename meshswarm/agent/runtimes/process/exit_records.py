@@ -8,7 +8,7 @@ import signal
 import time
 from pathlib import Path
 
-from meshswarm.agent import probes
+from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.process import cgroup, launch_spec
 from meshswarm.agent.runtimes.process.task_dir import Life, Record, TaskDir

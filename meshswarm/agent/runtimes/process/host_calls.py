@@ -15,7 +15,7 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import STREAMS, RuntimeFailure, Stats
@@ -24,7 +24,7 @@ from meshswarm.agent.runtimes.process.fork_client import Spawner
 from meshswarm.agent.runtimes.process.free_ports import FreePorts
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir
-from meshswarm.agent.state_keys import StateKeys
+from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.resources import Resources

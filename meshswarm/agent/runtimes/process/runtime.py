@@ -19,10 +19,10 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent import probes
-from meshswarm.agent.files_dir import FilesRoot
+from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.part_restarts import keep_up
+from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
@@ -32,7 +32,7 @@ from meshswarm.agent.runtimes.process.host_calls import Found, Owner, ProcessHos
 from meshswarm.agent.runtimes.process.log_upkeep import LogTender
 from meshswarm.agent.runtimes.process.output import TaskOutput
 from meshswarm.agent.runtimes.subprocesses import run_command
-from meshswarm.agent.state_keys import StateKeys
+from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.pipe import PipeRequest

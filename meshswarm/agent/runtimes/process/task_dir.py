@@ -24,10 +24,10 @@ from pathlib import Path
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm import codec
 from meshswarm.agent.runtimes.procfs import Mark
-from meshswarm.agent.state_keys import StateKeys, write_aside
+from meshswarm.agent.saved.state_keys import StateKeys, write_aside
 from meshswarm.errors import Corrupt
+from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import Health, Reason
 from meshswarm.store.assignments import Assignment

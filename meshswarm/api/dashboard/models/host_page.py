@@ -29,7 +29,7 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
-from meshswarm.control.volumes import held_by
+from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import size

@@ -30,7 +30,7 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
-from meshswarm.control.mass_outage import tell_mass_outage
+from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
 from meshswarm.reports.event_history import Event

@@ -5,15 +5,15 @@ import re
 from attrs import frozen
 
 from meshswarm.api.dashboard.models.words import Tone
-from meshswarm.control.crash_loops import failures, last_failure
-from meshswarm.control.slots import Slot
-from meshswarm.control.why import (
+from meshswarm.control.explain.why import (
     has_just_restarted,
     is_known_well,
     needs_nothing,
     reason_of,
     silent_node,
 )
+from meshswarm.control.services.crash_loops import failures, last_failure
+from meshswarm.control.services.slots import Slot
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, Reason, Task, TaskState

@@ -28,7 +28,7 @@ from meshswarm.api.dashboard.models.words import (
     next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
-from meshswarm.control.why import summary_of
+from meshswarm.control.explain.why import summary_of
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy

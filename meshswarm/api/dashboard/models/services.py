@@ -11,7 +11,7 @@ from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_butto
 from meshswarm.api.dashboard.models.replicas import Replica, explanation, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
-from meshswarm.control.slot_steps import slots_wanted
+from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.ids import NodeId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState

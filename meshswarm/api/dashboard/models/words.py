@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from attrs import frozen
 
-from meshswarm.cron import zone_named
+from meshswarm.formats.cron import zone_named
 from meshswarm.model.job import Job
 
 MAX_NAMED = 3

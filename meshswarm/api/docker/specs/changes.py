@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from attrs import evolve
 
+from meshswarm.actions.registries.pins import known_digest, pinned
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.query import rpc_error
 from meshswarm.api.docker.specs.merging import merged
@@ -24,8 +25,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
-from meshswarm.registries.pins import known_digest, pinned
-from meshswarm.store.docker_commands import PostService
+from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 
 MOST_FAULTS = 20

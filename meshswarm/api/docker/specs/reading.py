@@ -12,7 +12,7 @@ from meshswarm.api.docker.specs.container_reading import container_task
 from meshswarm.api.docker.specs.findings import Findings
 from meshswarm.api.docker.specs.shape import SECOND, with_defaults
 from meshswarm.api.docker.swarm_networks import MODES, SwarmNetwork
-from meshswarm.control.filters import arch_of
+from meshswarm.control.scheduling.filters import arch_of
 from meshswarm.model import placement_text
 from meshswarm.model.addresses import going_round
 from meshswarm.model.network import EndpointMode, NetworkUse, Port, Protocol

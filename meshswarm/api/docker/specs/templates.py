@@ -7,7 +7,7 @@ applied here, with the placeholders as their arguments. Conditions and loops can
 import json
 import re
 
-from meshswarm import placeholders
+from meshswarm.formats import placeholders
 
 MAX_TEMPLATE_CHARACTERS = 4_096
 """The longest action in a template of a service, and its longest result."""

@@ -1,0 +1,1 @@
+"""Carry out the changes that users ask for."""

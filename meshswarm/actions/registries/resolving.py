@@ -1,0 +1,184 @@
+"""Resolve each tag once, so that all tasks of a deploy run the same bits.
+
+stack, warnings = await resolve_stack(client, stack)
+await client.propose(PutStack(spec=stack))
+"""
+
+import asyncio
+from collections.abc import Sequence
+
+from meshswarm.actions.registries import pins
+from meshswarm.actions.registries.pins import Copies, Unpinned, Unresolved
+from meshswarm.client import Client
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.image import DIGEST, familiar
+from meshswarm.model.node import Availability, Node, NodeRole
+from meshswarm.model.registry import (
+    ASK_S,
+    COPIES,
+    MAX_QUESTIONS,
+    RESOLVE,
+    EngineCopy,
+    RegistryAnswer,
+    Verdict,
+    registry_of,
+)
+from meshswarm.model.resolve import Resolve
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.store.view import Table, View
+
+TABLES = (Table.NODES, Table.SERVICES, Table.JOBS, Table.IMAGES)
+
+MAX_NODES = 12
+"""How many of a service's nodes are asked which image they have."""
+
+COPIES_S = 3.0
+"""How long the nodes may take for that."""
+
+
+async def resolve_stack(
+    client: Client, stack: StackSpec, resolve: Resolve = Resolve.ALWAYS
+) -> tuple[StackSpec, list[Unresolved | Unpinned]]:
+    """Return the stack with digests, and warnings about the tags and services that got none."""
+    specs = [*stack.services, *(job.service for job in stack.jobs)]
+    digests, warnings = await resolve_digests(client, specs, resolve)
+    return pins.with_digests(stack, lambda spec: digests[spec.name]), warnings
+
+
+async def resolve_digests(
+    client: Client,
+    specs: Sequence[ServiceSpec],
+    resolve: Resolve = Resolve.ALWAYS,
+    *,
+    is_forced: bool = False,
+) -> tuple[dict[str, str], list[Unresolved | Unpinned]]:
+    """Return the digests by service name, and warnings about the tags and services that got none.
+
+    A spec that has a digest keeps it. With `is_forced`, images in the engines do not count.
+    """
+    view = await client.read(*TABLES) if any(spec.task.image for spec in specs) else View()
+    known = {spec.name: pins.known_digest(view, spec, resolve) for spec in specs}
+    digests = {name: digest or "" for name, digest in known.items()}
+    left = [spec for spec in specs if known[spec.name] is None]
+    survey = _Survey(client, engine_nodes(view), left)
+    await survey.ask_engines()
+    copies = {spec.name: () if is_forced else survey.copies_of(spec) for spec in left}
+    left = [spec for spec in left if not pins.is_of_hosts(view, spec, copies[spec.name])]
+    answers = await survey.ask_registries(left)
+    if any(pins.runs_unpinned(view, spec) for spec in left):
+        view = await client.read(*TABLES, Table.TASKS)
+    warnings = []
+    for spec in left:
+        answer = answers[_tag(spec)]
+        digests[spec.name], warning = pins.chosen_digest(view, spec, copies[spec.name], answer)
+        # Without any engine no task starts, and the tasks say why.
+        if warning is not None and warning not in warnings and (survey.nodes or is_forced):
+            warnings.append(warning)
+    return digests, warnings
+
+
+def _tag(spec: ServiceSpec) -> str:
+    return familiar(str(spec.task.image))
+
+
+class _Survey:
+    """The questions of one deploy to the nodes."""
+
+    def __init__(self, client: Client, nodes: Sequence[Node], specs: Sequence[ServiceSpec]) -> None:
+        self.nodes = nodes
+        self._client = client
+        self._specs = specs
+        active = [node for node in nodes if node.availability is not Availability.DRAIN] or nodes
+        self._suited = {
+            spec.name: (list(filter(suits(spec.task), active)) or active)[:MAX_NODES]
+            for spec in specs
+        }
+        self._copies: dict[NodeId, dict[str, EngineCopy]] = {}
+        self._failures: dict[NodeId, str] = {}
+        self._silent_registries: set[str] = set()
+        self._turns = asyncio.Semaphore(MAX_QUESTIONS)
+
+    async def ask_engines(self) -> None:
+        """Find out which images the suitable nodes have."""
+        tags: dict[NodeId, set[str]] = {}
+        for spec in self._specs:
+            for node in self._suited[spec.name]:
+                tags.setdefault(node.id, set()).add(_tag(spec))
+        async with asyncio.TaskGroup() as group:
+            for node_id, asked in tags.items():
+                group.create_task(self._ask_engine(node_id, sorted(asked)), name="engine's images")
+
+    async def _ask_engine(self, node_id: NodeId, tags: list[str]) -> None:
+        try:
+            async with self._turns, asyncio.timeout(COPIES_S):
+                link = await self._client.reach(node_id)
+                reply = await link.call(COPIES, None, (codec.encode(tags),), timeout_s=COPIES_S)
+            encoded = b"".join(reply.payloads)
+            self._copies[node_id] = codec.decode(encoded, dict[str, EngineCopy], lenient=True)
+        except TimeoutError:
+            self._failures[node_id] = f"no answer within {COPIES_S:g} s"
+        except MeshswarmError as error:
+            self._failures[node_id] = error.message
+
+    def copies_of(self, spec: ServiceSpec) -> Copies:
+        """Return the service's image on each suitable node that has answered."""
+        return [self._copies[node.id].get(_tag(spec)) for node in self._answering(spec)]
+
+    def _answering(self, spec: ServiceSpec) -> list[Node]:
+        return [node for node in self._suited[spec.name] if node.id in self._copies]
+
+    async def ask_registries(self, specs: Sequence[ServiceSpec]) -> dict[str, RegistryAnswer]:
+        """Return the registry's answer for each tag."""
+        async with asyncio.TaskGroup() as group:
+            asked = {
+                tag: group.create_task(self._ask_in_time(spec), name="digest of a tag")
+                for tag, spec in {_tag(spec): spec for spec in specs}.items()
+            }
+        return {tag: task.result() for tag, task in asked.items()}
+
+    async def _ask_in_time(self, spec: ServiceSpec) -> RegistryAnswer:
+        host = registry_of(_tag(spec))
+        async with self._turns:
+            if host not in self._silent_registries:
+                try:
+                    async with asyncio.timeout(ASK_S):
+                        return await self._ask_in_turn(spec)
+                except TimeoutError:
+                    self._silent_registries.add(host)
+        return RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {ASK_S:g} s")
+
+    async def _ask_in_turn(self, spec: ServiceSpec) -> RegistryAnswer:
+        """Ask through up to three nodes: they differ in their logins and in what they reach."""
+        suited = self._answering(spec)
+        if not suited:
+            why = (f"{one.name}: {self._failures[one.id]}" for one in self._suited[spec.name])
+            return RegistryAnswer(Verdict.NO_ANSWER, next(why, "no node has an engine"))
+        managers = [
+            one
+            for one in self.nodes
+            if one.role is NodeRole.MANAGER and one.id not in self._failures
+        ]
+        answers = []
+        for node_id in dict.fromkeys(one.id for one in (suited[0], *managers[:1], suited[-1])):
+            answers.append(await self._ask_through(node_id, _tag(spec)))
+            if answers[-1].verdict in (Verdict.ACCEPTED, Verdict.UNKNOWN_IMAGE):
+                return answers[-1]
+        return answers[0]
+
+    async def _ask_through(self, node_id: NodeId, tag: str) -> RegistryAnswer:
+        body = {"node": node_id, "image": tag}
+        try:
+            # The manager that last answered a read has applied a login that was just stored.
+            reply = await self._client.links[0].call(Lane.BULK, RESOLVE, body, timeout_s=2 * ASK_S)
+            answer: RegistryAnswer = codec.structure(reply.body, RegistryAnswer, lenient=True)
+        except MeshswarmError as error:
+            return RegistryAnswer(Verdict.NO_ANSWER, error.message)
+        if answer.verdict is Verdict.ACCEPTED and not DIGEST.fullmatch(answer.digest):
+            return RegistryAnswer(Verdict.NO_ANSWER, f"{answer.digest!r:.80} is not a SHA-256")
+        return answer

@@ -1,0 +1,1 @@
+"""Give tasks their configs, secrets and project folders as files."""

@@ -1,0 +1,1 @@
+"""Check whether this node's tasks are started, alive and ready."""

@@ -1,0 +1,1 @@
+"""Translate a task into a container, and look after that container while it runs."""

@@ -1,0 +1,81 @@
+"""Run commands in a container after its start and before its stop (`post_start`, `pre_stop`).
+
+The commands are in a label of the container, so an agent that was restarted finds them again.
+"""
+
+import asyncio
+import json
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from meshswarm.agent.runtimes.docker.engine.descriptions import warned
+from meshswarm.agent.runtimes.docker_background import Background, outcome_of
+from meshswarm.agent.runtimes.interface import Board, Executed
+from meshswarm.agent.task_record import Held, HeldState
+
+log = logging.getLogger(__name__)
+
+POST_START, PRE_STOP = "post_start", "pre_stop"
+
+POST_START_S = 600.0
+"""How long a command after the start may take before it is ended."""
+
+Hook = Mapping[str, Any]
+Run = Callable[[str, Hook, float], Awaitable[Executed]]
+"""Runs a hook in a container, and ends it after the given number of seconds."""
+
+
+def options_of(hook: Hook) -> dict[str, Any]:
+    """Return the options of an exec session for the hook, besides its command."""
+    return {
+        "User": hook.get("user", ""),
+        "WorkingDir": hook.get("working_dir", ""),
+        "Privileged": hook.get("privileged", False),
+        "Env": [f"{name}={text}" for name, text in hook.get("environment", {}).items()],
+    }
+
+
+class Hooks:
+    """The hooks of this node's containers in one engine."""
+
+    def __init__(self, board: Board, run: Run, background: Background) -> None:
+        self._board, self._run, self._background = board, run, background
+
+    def started(self, held: Held) -> None:
+        """Run the commands that follow the start of a container, without waiting for their end."""
+        hooks = hooks_of(held, POST_START)
+        if hooks:
+            self._background.begin(f"hooks {held.task_id}", self._after_start, held, hooks)
+
+    async def stopping(self, held: Held) -> None:
+        """Run the commands that precede the stop signal, for the grace period at most."""
+        try:
+            async with asyncio.timeout(held.grace_s):
+                await self._all(held, PRE_STOP, hooks_of(held, PRE_STOP), held.grace_s)
+        except TimeoutError:
+            log.warning("task=%s %s took longer than its grace period", held.task_id, PRE_STOP)
+
+    async def _after_start(self, held: Held, hooks: list[Hook]) -> None:
+        problem = await self._all(held, POST_START, hooks, POST_START_S)
+        now = self._board.look(held.task_id)
+        if problem and now is not None and now.state is HeldState.RUNNING:
+            self._board.put(warned(now, [problem]))
+
+    async def _all(self, held: Held, kind: str, hooks: list[Hook], timeout_s: float) -> str:
+        """Run the hooks one after the other until one fails; return its failure, or ""."""
+        for hook in hooks:
+            done = await outcome_of(self._run(held.runtime_id, hook, timeout_s))
+            if done.code:
+                said = " ".join(done.output.split())[:200]
+                command = " ".join(hook["command"])[:100]
+                problem = f"its {kind} command `{command}` failed with exit code {done.code}"
+                log.warning("task=%s %s: %s", held.task_id, problem, said)
+                return f"{problem}: {said}" if said else problem
+        return ""
+
+
+def hooks_of(held: Held, kind: str) -> list[Hook]:
+    """Return the hooks of this kind from the container's label."""
+    found: dict[str, list[Hook]] = json.loads(held.hooks) if held.hooks else {}
+    return found.get(kind, [])

@@ -1,0 +1,101 @@
+"""Read a container's output: all of it, its last lines, or new lines as they come."""
+
+import functools
+import time
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from attrs import frozen
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
+from meshswarm.agent.runtimes.docker.engine.streams import Latest, end, next_of
+from meshswarm.agent.runtimes.interface import LogLine
+
+MANY_FRAMES = 256
+"""How many frames are read at once if nobody follows the log."""
+
+FRAMES_SPARE = 64
+"""How many more frames than lines are requested, since a long line takes several."""
+
+Lines = tuple[LogLine, ...]
+
+
+@frozen
+class Output:
+    """The output of one container, as the engine's log driver keeps it."""
+
+    engine: Engine
+    calls: Calls
+    container: str
+    has_terminal: bool
+
+    async def lines(
+        self, *, follow: bool, tail: int | None, since_ms: int
+    ) -> AsyncGenerator[Lines, None]:
+        """Yield the last `tail` lines (None: all) since `since_ms`, and with `follow` new ones as
+        they come."""
+        latest = Latest(since_ms if tail is None else time.time_ns() // 1_000_000)
+        if tail:
+            latest, last = await self._last(tail, since_ms, latest, follow=follow)
+            yield last
+        if tail is None or follow:
+            async with aclosing(self._rest(latest, follow=follow)) as groups:
+                async for lines in groups:
+                    yield lines
+        if follow:  # the engine drops what a container writes just before its end
+            async with aclosing(self._rest(latest, follow=False)) as groups:
+                async for lines in groups:
+                    yield lines
+        yield tuple(latest.unfinished())
+
+    async def _rest(self, latest: Latest, *, follow: bool) -> AsyncGenerator[Lines, None]:
+        """Yield the lines that `latest` has not seen."""
+        latest.begin_again()
+        count = 1 if follow else MANY_FRAMES
+        async with aclosing(self._frames(latest.at_ms, count, follow=follow)) as groups:
+            async for frames in groups:
+                if lines := tuple(line for frame in frames for line in latest.lines(*frame)):
+                    yield lines
+
+    async def _last(
+        self, tail: int, since_ms: int, nothing: Latest, *, follow: bool
+    ) -> tuple[Latest, Lines]:
+        """Return how far the log was read, and its last lines; `nothing` if it is empty.
+
+        The engine's `tail` counts frames, and a long line has several. So this requests more until
+        there is one line more than wanted, because the first one may lack its beginning.
+        """
+        asked = tail
+        while True:
+            asked += FRAMES_SPARE
+            latest, found, count = Latest(since_ms), deque[LogLine](maxlen=tail + 1), 0
+            async with aclosing(self._frames(since_ms, MANY_FRAMES, tail=asked)) as groups:
+                async for frames in groups:
+                    count += len(frames)
+                    found.extend(line for frame in frames for line in latest.lines(*frame))
+            if not follow:
+                found.extend(latest.unfinished())
+            if len(found) > tail or count < asked:
+                return latest if count else nothing, tuple(found)[-tail:]
+            asked *= 4
+
+    async def _frames(
+        self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
+    ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+        """Yield the engine's frames, at most `count` at a time."""
+        wish = functools.partial(
+            self.engine.logs,
+            self.container,
+            has_terminal=self.has_terminal,
+            follow=follow,
+            tail=tail,
+            since_ms=since_ms,
+        )
+        stream = await self.calls.run(wish)
+        try:
+            while frames := await self.calls.run(next_of, stream, count):
+                yield frames
+        finally:
+            end(stream)

@@ -1,0 +1,1 @@
+"""Talk to a Docker engine: connections, calls, streams and errors."""

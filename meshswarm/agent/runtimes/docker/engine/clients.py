@@ -1,0 +1,120 @@
+"""Create the SDK's clients for a Docker engine, and reuse their connections."""
+
+import os
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from attrs import frozen
+from docker import APIClient, auth, errors
+from docker.transport import UnixHTTPAdapter
+from docker.utils import kwargs_from_env, version_lt
+from docker.utils.config import find_config_file, load_general_config
+
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET as USUAL_SOCKET
+
+START_INTERVAL_SINCE = "1.44"
+"""The first version of the engine's API whose health checks have a start interval (engine 25)."""
+
+
+@frozen
+class Made:
+    """A new container, with `warnings` about requests that the engine could not fulfil."""
+
+    id: str
+    warnings: tuple[str, ...]
+
+
+@frozen(kw_only=True)
+class Traits:
+    """The abilities of an engine that decide how containers are created."""
+
+    log_driver: str = ""
+    """The engine's default log driver."""
+    has_selinux: bool = False
+    """Whether containers only see files of the host that have their label."""
+    is_rootless: bool = False
+    """Whether this host reaches containers only at their published ports."""
+    knows_start_interval: bool = True
+    api_version: str = "1.44"
+    warnings: tuple[str, ...] = ()
+    """The warnings that the engine reports of itself, as `docker info` prints them."""
+
+
+def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
+    """Return the engine's traits from the answer to `GET /info`."""
+    options = {str(option) for option in info.get("SecurityOptions") or ()}
+    return Traits(
+        log_driver=str(info["LoggingDriver"]),
+        has_selinux="name=selinux" in options,
+        is_rootless="name=rootless" in options,
+        api_version=api_version,
+        knows_start_interval=not version_lt(api_version, START_INTERVAL_SINCE),
+        warnings=tuple(str(text) for text in info.get("Warnings") or ()),
+    )
+
+
+@frozen
+class Clients:
+    """Two of the SDK's clients for one engine: `questions` for reading, and `changes` for
+    everything else, with a longer timeout."""
+
+    questions: APIClient
+    changes: APIClient
+
+    def close(self) -> None:
+        """Close the connections."""
+        self.questions.close()
+        self.changes.close()
+
+
+def clients_of(host: str, pool_size: int, question_s: float, change_s: float) -> Clients:
+    """Return clients for the engine at `host`; if empty, at DOCKER_HOST or the usual socket."""
+    where: Mapping[str, Any] = {"base_url": host or USUAL_SOCKET}
+    if not host and os.environ.get("DOCKER_HOST"):
+        where = kwargs_from_env()
+    _check_configuration()
+    made = partial(APIClient, max_pool_size=pool_size, **where)
+    questions = made(version="auto", timeout=round(question_s))
+    changes = made(version=questions.api_version, timeout=round(change_s))
+    for client in (questions, changes):
+        _reuse_connections(client, pool_size)
+    return Clients(questions, changes)
+
+
+def _check_configuration() -> None:
+    """Raise `DockerException` with the file's name if the SDK cannot read this host's logins.
+
+    The SDK reads them whenever it creates a client, and does not name the file.
+    """
+    try:
+        auth.load_config(config_dict=load_general_config())
+        return
+    except (errors.DockerException, ValueError, TypeError, AttributeError) as error:
+        problem = str(error)
+    path: Any = find_config_file()
+    raise errors.DockerException(f"{path} is damaged: {problem}")
+
+
+class OneSocket(UnixHTTPAdapter):
+    """Keeps connections to one socket, and reuses them for every path.
+
+    The SDK keeps separate connections for each URL, so each container's call would open a new one.
+    """
+
+    def get_connection(self, url: str | bytes, proxies: object = None) -> Any:
+        """Return a connection from the only pool."""
+        return super().get_connection("http+docker://localhost", proxies)
+
+
+def _reuse_connections(client: APIClient, pool_size: int) -> None:
+    present = client.get_adapter(client.base_url)
+    if isinstance(present, UnixHTTPAdapter):
+        path = f"http+unix://{present.socket_path}"
+        client.mount(
+            "http+docker://", OneSocket(path, timeout=client.timeout, max_pool_size=pool_size)
+        )
+        present.close()
+        client.trust_env = (
+            False  # a socket needs no proxy, and the search for one costs time in each call
+        )

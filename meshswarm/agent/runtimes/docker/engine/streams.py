@@ -1,0 +1,169 @@
+"""Read the engine's streams: events, and the lines that a container wrote, with their times."""
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+from typing import Any, TypeVar
+
+import requests
+import urllib3
+from attrs import define
+from docker.types import CancellableStream
+
+from meshswarm.agent.runtimes.docker.engine import descriptions
+from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine, Stream
+
+T = TypeVar("T")
+
+STDOUT = 1
+STDERR = 2
+"""The number of stderr in the engine's frames; `STDOUT` is that of stdout."""
+
+PIECE_BYTES = 32 * 1024
+"""How many bytes of a terminal's line are read at once."""
+
+Frame = tuple[int, bytes]
+"""The number of a stream, and a timestamp followed by a piece of a line."""
+
+
+@define
+class _Reached:
+    """How far one stream has been read."""
+
+    stamp: bytes = b""
+    """The time of the last frame."""
+    frames: int = 0
+    """How many frames with this time have been read."""
+    to_skip: int = 0
+    """How many of these frames to skip. After reopening, the engine sends them again."""
+    rest: bytes = b""
+    """A line whose end has not come yet."""
+    at_ms: int = 0
+    """When that line was written."""
+
+
+class Latest:
+    """How far a container's output has been read. `at_ms` is where reading starts.
+
+    The engine cuts lines above 16 KiB into frames with the same time (moby,
+    daemon/logger/copier.go). Only the last frame of a line ends with a line feed.
+    """
+
+    def __init__(self, at_ms: int) -> None:
+        self.at_ms = at_ms
+        self._reached: dict[Stream, _Reached] = {"stdout": _Reached(), "stderr": _Reached()}
+
+    def begin_again(self) -> None:
+        """Prepare for a reopened stream: it repeats the frames since `at_ms`, and those read before
+        are skipped."""
+        for reached in self._reached.values():
+            reached.to_skip = reached.frames
+
+    def lines(self, number: int, content: bytes) -> Iterator[LogLine]:
+        """Yield the lines that end in this frame; a line above `MAX_LINE` bytes is cut."""
+        stream: Stream = "stderr" if number == STDERR else "stdout"
+        reached = self._reached[stream]
+        stamp, _, text = content.partition(b" ")
+        at_ms = descriptions.instant_ms(stamp.decode(errors="replace"))
+        if at_ms is None or self._was_read(reached, stamp):
+            return
+        self.at_ms = at_ms
+        if not reached.rest:
+            reached.at_ms = at_ms
+        reached.rest += text
+        while len(reached.rest) > MAX_LINE + 1:
+            yield self._cut(stream, _boundary(reached.rest, MAX_LINE))
+        if text.endswith(b"\n"):
+            yield self._cut(stream, len(reached.rest))
+
+    def unfinished(self) -> Iterator[LogLine]:
+        """Yield the lines without a line feed, once nothing more will come."""
+        for stream, reached in self._reached.items():
+            if reached.rest:
+                yield self._cut(stream, len(reached.rest))
+
+    @staticmethod
+    def _was_read(reached: _Reached, stamp: bytes) -> bool:
+        """Note a frame. Return whether it was read before the stream was reopened.
+
+        Timestamps have a fixed width, so they can be compared as text.
+        """
+        if stamp < reached.stamp:
+            return True
+        if stamp > reached.stamp:
+            reached.stamp, reached.frames, reached.to_skip = stamp, 0, 0
+        if reached.to_skip:
+            reached.to_skip -= 1
+            return True
+        reached.frames += 1
+        return False
+
+    def _cut(self, stream: Stream, size: int) -> LogLine:
+        reached = self._reached[stream]
+        line, reached.rest = reached.rest[:size], reached.rest[size:]
+        text = line.removesuffix(b"\n").decode(errors="replace")
+        return LogLine(stream=stream, text=text, at_ms=reached.at_ms)
+
+
+def _boundary(data: bytes, size: int) -> int:
+    """Return where to cut at most `size` bytes of UTF-8 without cutting a character."""
+    for at in range(size, max(0, size - 4), -1):
+        if data[at] & 0xC0 != 0x80:
+            return at
+    return size
+
+
+def frames_of(response: requests.Response, *, has_terminal: bool) -> Iterator[Frame]:
+    """Yield the frames of a container's log as the engine sends them."""
+    return terminal_frames(_pieces(response)) if has_terminal else _multiplexed(response)
+
+
+def _pieces(response: requests.Response) -> Iterator[bytes]:
+    """Yield lines as soon as they arrive. A long line comes in pieces."""
+    http: Any = response.raw._fp  # reading by `raw` itself would wait for a full buffer
+    while piece := http.readline(PIECE_BYTES):
+        yield piece
+    response.raw.release_conn()
+
+
+def _multiplexed(response: requests.Response) -> Iterator[Frame]:
+    """Yield frames. Each has 1 byte for the stream's number, 3 unused ones, 4 for the length, and
+    the content."""
+    while len(head := response.raw.read(8)) == 8:
+        yield head[0], response.raw.read(int.from_bytes(head[4:], "big"))
+
+
+def terminal_frames(pieces: Iterator[bytes]) -> Iterator[Frame]:
+    """Yield frames from the log of a container with a terminal, for which the engine sends plain
+    text.
+
+    A frame ends with its line. If the engine has cut a line, the next frame begins with the same
+    timestamp. A terminal ends lines with CR LF, which become LF.
+    """
+    rest = b""
+    for piece in pieces:
+        rest += piece
+        stamp = rest[: rest.find(b" ") + 1]
+        while stamp and (again := rest.find(stamp, len(stamp))) > 0:
+            yield STDOUT, rest[:again]
+            rest = rest[again:]
+        if rest.endswith(b"\n"):
+            yield STDOUT, rest[:-1].removesuffix(b"\r") + b"\n"
+            rest = b""
+    if rest:
+        yield STDOUT, rest
+
+
+def end(stream: "CancellableStream[Any]") -> None:
+    """End a stream from any thread. The SDK's own method fails if the engine has ended the stream
+    before."""
+    with contextlib.suppress(OSError, AttributeError):
+        stream.close()
+
+
+def next_of(stream: Iterator[T], count: int) -> list[T]:
+    """Return the next items, at most `count`; fewer at the end of the stream, and none after it."""
+    try:
+        return list(itertools.islice(stream, count))
+    except (requests.RequestException, urllib3.exceptions.HTTPError, OSError, ValueError):
+        return []  # closed by us, or by an engine that went away

@@ -1,0 +1,1 @@
+"""Get the images of this node's containers into its engine."""

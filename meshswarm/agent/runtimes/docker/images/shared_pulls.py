@@ -1,0 +1,151 @@
+"""Pull the images of this node's containers, once for all tasks that wait for the same one."""
+
+import asyncio
+import logging
+import threading
+import time
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.agent.disk_space import DiskLow
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.engine import descriptions
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
+from meshswarm.agent.runtimes.docker.images import pull_policy
+from meshswarm.agent.runtimes.docker.images.registries import Registries
+from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.model.task import Reason
+from meshswarm.model.volume import MountKind
+from meshswarm.store.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+KNOWN_S = 60.0
+"""How long an image's declared volumes are cached."""
+
+MAX_KNOWN = 1_000
+"""How many images' volumes and last pulls are cached; beyond that both caches are cleared."""
+
+
+class Images:
+    """Manages images. `change` runs calls to the engine, `pulls` runs those that may take
+    minutes."""
+
+    def __init__(
+        self, engine: Engine, change: Callable[..., Awaitable[Any]], pulls: Calls, board: Board
+    ) -> None:
+        self._engine, self._change, self._pulls, self._board = engine, change, pulls, board
+        self.require_space: Callable[[str], Awaitable[None]] | None = None
+        self.registries = Registries(engine.host)
+        self._pulled_now: set[str] = set()
+        self._pulling: weakref.WeakValueDictionary[str, asyncio.Lock] = (
+            weakref.WeakValueDictionary()
+        )
+        self._volumes: dict[str, tuple[float, tuple[str, ...]]] = {}
+        self._pulls_begun: dict[str, float] = {}
+        """When the last successful pull of each image began, as Unix time."""
+
+    async def volumes(self, image: str) -> tuple[str, ...]:
+        """Return the paths for which the image declares volumes; raise IMAGE_NOT_FOUND if it is
+        missing."""
+        asked_s, paths = self._volumes.get(image, (0.0, ()))
+        if time.monotonic() - asked_s < KNOWN_S and image in self._volumes:
+            return paths
+        found = await self._change(self._engine.image, image)
+        if found is None:
+            raise RuntimeFailure(Reason.IMAGE_NOT_FOUND, f"there is no image {image}")
+        if len(self._volumes) >= MAX_KNOWN:
+            self._volumes.clear()
+        paths = tuple(sorted((found.get("Config") or {}).get("Volumes") or ()))
+        self._volumes[image] = (time.monotonic(), paths)
+        return paths
+
+    async def refresh(self, assignment: Assignment) -> str:
+        """Pull an image that is present if its pull policy says so.
+
+        If the registry does not answer, return a warning, and the present image is used. With the
+        policy `always` that is a failure instead, unless the node only lacks the disk space.
+        """
+        spec, asked_s = assignment.spec, time.time_ns() / 1e9
+        max_age_s = pull_policy.max_age_s(spec.pull_policy)
+        if max_age_s is None:
+            return ""
+        found = await self._change(self._engine.image, str(spec.image))
+        if found is None:
+            return ""
+        if pull_policy.tagged_s(found) > asked_s - max_age_s:
+            return ""
+        try:
+            await self._pull(assignment, newer_than_s=asked_s - max_age_s)
+        except RuntimeFailure as failure:
+            if spec.pull_policy == pull_policy.ALWAYS and failure.reason is not Reason.DISK_FULL:
+                raise
+            log.warning("task=%s keeps its older image: %s", assignment.task.name, failure.message)
+            return f"it runs with an older image: {failure.message}"
+        return ""
+
+    async def get(self, assignment: Assignment) -> None:
+        """Pull a missing image, unless its pull policy forbids that."""
+        if (refusal := pull_policy.refusal_of(assignment.spec)) is not None:
+            raise refusal
+        await self._pull(assignment, newer_than_s=None)
+
+    async def get_mounted(self, assignment: Assignment) -> None:
+        """Pull the missing images that the task mounts. The engine does not do that itself."""
+        for mount in assignment.spec.mounts:
+            if mount.kind is MountKind.IMAGE:
+                spec = evolve(assignment.spec, image=mount.source, platform=None)
+                await self._pull(evolve(assignment, spec=spec), newer_than_s=None)
+
+    async def _pull(self, assignment: Assignment, newer_than_s: float | None) -> None:
+        """Pull an image that is missing, or whose last pull began before `newer_than_s`.
+
+        Tasks that want the same image wait for each other.
+        """
+        task_id, platform = assignment.task.id, assignment.spec.platform
+        image = str(assignment.spec.image)
+        self._volumes.pop(image, None)
+        lock = self._pulling.setdefault(image, asyncio.Lock())
+        if image in self._pulled_now:
+            self._board.note_pull(task_id, image)
+        given_up = threading.Event()
+        try:
+            async with lock:
+                is_here = await self._change(self._engine.has_image, image, platform)
+                begun_s = self._pulls_begun.get(image, 0.0)
+                if is_here and (newer_than_s is None or begun_s >= newer_than_s):
+                    return
+                await self._check_space(image)
+                began_s = time.time_ns() / 1e9
+                self._board.note_pull(task_id, image)
+                self._pulled_now.add(image)
+                log.info("docker pulls image=%s", image)
+                login = await self.registries.login_for(image)
+                await self._pulls.run(
+                    self._engine.pull, image, platform, given_up.is_set, is_here, login
+                )
+                if not await self._change(self._engine.has_image, image, platform):
+                    what = descriptions.image_for(image, platform)
+                    message = f"the registry sent {image}, but the engine does not have {what}"
+                    raise RuntimeFailure(Reason.PULL_FAILED, message)
+                self._note_pull(image, began_s)
+        finally:
+            given_up.set()
+            self._pulled_now.discard(image)
+            self._board.note_pull(task_id, "")
+
+    async def _check_space(self, image: str) -> None:
+        try:
+            if self.require_space is not None:
+                await self.require_space(f"the image {image}")
+        except DiskLow as error:
+            message = f"{error.message}; `{error.hint}` frees space"
+            raise RuntimeFailure(Reason.DISK_FULL, message) from error
+
+    def _note_pull(self, image: str, began_s: float) -> None:
+        if len(self._pulls_begun) >= MAX_KNOWN:
+            self._pulls_begun.clear()
+        self._pulls_begun[image] = began_s

@@ -1,0 +1,1 @@
+"""Create, check and fill the volumes of this node's containers."""

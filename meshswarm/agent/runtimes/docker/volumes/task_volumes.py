@@ -1,0 +1,294 @@
+"""Keep unnamed volumes with their slot, and check named ones.
+
+A service (`volumes: [/data]`) or its image can declare a volume without a name. It gets a name
+here, and labels that identify its slot. The slot's next container gets the same volume, as with
+Compose. The volume is removed once the slot has left this node.
+
+*Invariant:* a volume without our labels is never removed, nor is the content of any volume.
+
+*Invariant:* an unnamed volume is never given to two tasks that should both run.
+"""
+
+import posixpath
+from collections import Counter
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker import labels as docker_labels
+from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.engine import descriptions
+from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
+from meshswarm.agent.runtimes.docker.engine.errors import no_source
+from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
+from meshswarm.agent.task_record import Held
+from meshswarm.ids import ClusterId, NodeId, ServiceId
+from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Reason, Task
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.store.assignments import Assignment
+
+NEVER = "0001-"
+"""The beginning of the engine's zero time."""
+
+
+_COMPOSE = "com.docker.compose"
+"""The beginning of the labels of containers that `docker compose` has started."""
+
+_ALIVE = ("running", "paused", "restarting")
+
+
+class Volumes:
+    """This node's volumes in one engine."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        changes: Calls,
+        looks: Calls,
+        board: Board,
+        cluster_id: ClusterId,
+        node_id: NodeId,
+        node_name: str,
+    ) -> None:
+        self._engine, self._changes, self._looks, self._board = engine, changes, looks, board
+        self._ours = container_spec.own_labels(cluster_id, node_id)
+        self._node_name = node_name
+        self.has_named = False
+        """Whether this process has named a volume."""
+        self._promised: Counter[str] = Counter()
+        """Volumes for which containers are just being created."""
+
+    @asynccontextmanager
+    async def promised(
+        self, assignment: Assignment, declared: Iterable[str]
+    ) -> AsyncIterator[tuple[Assignment, list[str]]]:
+        """Yield the task with a name for each of its volumes, and warnings about existing ones.
+
+        `declared` are the volumes of its image. The volumes are not removed while the container is
+        created.
+        """
+        spec = assignment.spec
+        warnings: list[str] = []
+        for mount in spec.mounts:
+            if mount.kind is MountKind.BIND:
+                await self._check_path(mount)
+            elif mount.source:
+                warnings += await self._check(mount, assignment.kept_volumes)
+        await self._check_compose(assignment)
+        named = await self._named(assignment.task, unnamed(spec, declared))
+        names = [str(mount.source) for mount in named]
+        self._promised.update(names)
+        try:
+            kept = [one for one in spec.mounts if one.kind is not MountKind.VOLUME or one.source]
+            kept = [self._marked(one) for one in kept]
+            yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
+        finally:
+            self._promised.subtract(names)
+
+    def _marked(self, mount: Mount) -> Mount:
+        """Add the labels by which `prune` knows a volume that this node created.
+
+        An existing volume keeps its labels. Engines cannot combine labels with SELinux's.
+        """
+        if mount.kind is not MountKind.VOLUME or mount.external or mount.selinux:
+            return mount
+        return evolve(mount, labels={**mount.labels, **self._ours})
+
+    async def sweep(self) -> None:
+        """Remove unnamed volumes whose slots have left this node, or that a later volume
+        replaced."""
+        places = self._board.places()
+        if places is None:
+            return
+        found = await self._listed(self._ours, is_idle=False)
+        idle = {volume["Name"] for volume in await self._listed(self._ours, is_idle=True)}
+        used = {_use_of(volume) for volume in found if volume["Name"] not in idle}
+        for volume in found:
+            place, _ = use = _use_of(volume)
+            is_needed = place in places and use not in used
+            if volume["Name"] in idle and not is_needed and not self._promised[volume["Name"]]:
+                await self._changes.run(self._engine.drop_volume, volume["Name"])
+
+    async def _check_path(self, mount: Mount) -> None:
+        """Fail if a host path is missing that the engine would wrongly create.
+
+        The engine creates paths that it labels for SELinux.
+        """
+        if mount.create_host_path or mount.selinux is None or mount.source is None:
+            return
+        if not await self._looks.run(Path(mount.source).exists):
+            raise no_source(mount.source, self._node_name)
+
+    async def _check_compose(self, assignment: Assignment) -> None:
+        """Fail if `docker compose` runs the same service on the same data.
+
+        People try their project in the cluster while it still runs, and volumes have the same names
+        there. Most databases are destroyed if two of them write the same files.
+        """
+        task, mounts = assignment.task, assignment.spec.mounts
+        written = {mount.source for mount in mounts if mount.source and not mount.read_only}
+        if task.stack is None or not written:
+            return
+        service = task.service_name.removeprefix(f"{task.stack}_")
+        labels = [f"{_COMPOSE}.project={task.stack}", f"{_COMPOSE}.service={service}"]
+        for container in await self._looks.run(self._engine.containers, {"label": labels}):
+            points = container.get("Mounts") or ()
+            both = sorted(written & {one.get("Name") or one.get("Source") for one in points})
+            data = await self._looks.run(_data_among, both)
+            if container["State"] in _ALIVE and data:
+                name = container["Names"][0].removeprefix("/")
+                message = (
+                    f"the container {name} of `docker compose` on node {self._node_name} runs this "
+                    f"service on the same data, {data[0]}: `docker stop {name}` there"
+                )
+                raise RuntimeFailure(Reason.MOUNT_FAILED, message)
+
+    async def _check(self, mount: Mount, kept: Collection[str]) -> list[str]:
+        """Fail if an external volume is missing, or if an existing volume has other options.
+
+        Return warnings about smaller differences. `kept` are the volumes that the slot's earlier
+        tasks left here.
+        """
+        found = await self._looks.run(self._engine.volume, str(mount.source))
+        name = f"the volume {mount.source} on node {self._node_name}"
+        if found is None:
+            if mount.external:
+                message = (
+                    f"the external volume {mount.source!r} does not exist on node "
+                    f"{self._node_name}: `docker volume create {mount.source}` there makes it"
+                )
+                raise RuntimeFailure(Reason.MOUNT_FAILED, message)
+            if mount.source in kept:
+                return [f"{name} was gone, and its data with it: the task began with a new one"]
+            return []
+        if differences := differences_of(mount, found):
+            message = (
+                f"{name} was made with other options: {'; '.join(differences)}. Its data stays: "
+                f"give the new one another `name`, or remove it there with `docker volume rm "
+                f"{mount.source}`"
+            )
+            raise RuntimeFailure(Reason.MOUNT_FAILED, message)
+        if mount.external or not mount.labels:
+            return []
+        others = docker_labels.differences_of(mount.labels, found.get("Labels"))
+        said = f"the volume {mount.source} keeps the labels that it was made with"
+        return [f"{said}: {'; '.join(others)}"] if others else []
+
+    async def _named(self, task: Task, mounts: Iterable[Mount]) -> list[Mount]:
+        """Return these mounts with the volumes that the slot has already, or with names for new
+        ones."""
+        mounts = list(mounts)
+        if not mounts:
+            return []
+        self.has_named = True
+        place = (task.service_id, task.slot)
+        labels = self._ours | container_spec.slot_labels(*place)
+        known = await self._inherited(task, labels)
+        named: list[Mount] = []
+        for number, mount in enumerate(mounts):
+            name = known.get(mount.target, f"{task.name}.{number}")
+            own = labels | {container_spec.VOLUME_LABEL: mount.target}
+            named.append(evolve(mount, source=name, labels=dict(mount.labels) | own))
+        return named
+
+    async def _inherited(self, task: Task, labels: Mapping[str, str]) -> dict[str, str]:
+        """Return the slot's volumes by their targets.
+
+        If there are several, take that of the container that ran last, or else the newest. Leave
+        out volumes of another task that should run beside this one.
+        """
+        wanted = (self._board.places() or {}).get((task.service_id, task.slot), frozenset())
+        others = [held for held in self._board.all() if _is_beside(held, task)]
+        containers = [await self._looks.run(self._engine.inspect, one.runtime_id) for one in others]
+        beside: set[str] = set()
+        ended: list[Json] = []
+        for held, container in zip(others, containers, strict=True):
+            if container is not None and held.task_id in wanted:
+                beside |= set(_volumes_in(container))
+            elif container is not None and not container["State"]["StartedAt"].startswith(NEVER):
+                ended.append(container)
+        listed = sorted(await self._listed(labels, is_idle=False), key=lambda v: v["CreatedAt"])
+        found = {_use_of(volume)[1]: str(volume["Name"]) for volume in listed}
+        ours = set(found.values())
+        for container in sorted(ended, key=_ended_at):
+            volumes = _volumes_in(container).items()
+            found |= {
+                at: name
+                for at, name in volumes
+                if name in ours or container_spec.NAMELESS.fullmatch(name)
+            }
+        return {target: name for target, name in found.items() if target not in beside}
+
+    async def _listed(self, labels: Mapping[str, str], *, is_idle: bool) -> list[Json]:
+        filters = [f"{key}={value}" for key, value in labels.items()]
+        return await self._looks.run(
+            self._engine.volumes, [*filters, container_spec.VOLUME_LABEL], is_idle
+        )
+
+
+def _data_among(sources: Iterable[str]) -> list[str]:
+    """Return the volumes and folders, without single files and sockets of the host."""
+    return [one for one in sources if not posixpath.isabs(one) or Path(one).is_dir()]
+
+
+def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
+    """Return the unnamed volumes of the service, then those of its image.
+
+    A volume of the image is left out if something else is mounted at its path.
+    """
+    mounts, in_memory = spec.mounts, spec.options.get("tmpfs") or ()
+    taken = {mount.target for mount in mounts}
+    taken |= {posixpath.normpath(one.partition(":")[0]) for one in in_memory}
+    paths = (posixpath.normpath(path) for path in declared)
+    own = [mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.source]
+    return own + [Mount(kind=MountKind.VOLUME, target=path) for path in paths if path not in taken]
+
+
+def differences_of(mount: Mount, found: Json) -> list[str]:
+    """Return how an existing volume differs from the options of the mount."""
+    if mount.external or not (mount.driver or mount.driver_options):
+        return []
+    driver, differences = mount.driver or "local", []
+    if driver != found["Driver"]:
+        differences.append(f"its driver is {found['Driver']}, not {driver}")
+    present: Mapping[str, Any] = found.get("Options") or {}
+    if driver != "local" and not present:  # some drivers do not report their options
+        return differences
+    wanted = mount.driver_options
+    for key in sorted({*present, *wanted}):
+        if present.get(key) != wanted.get(key):
+            was, now = (_quoted(options.get(key)) for options in (present, wanted))
+            differences.append(f"{key} is {was}, not {now}")
+    return differences
+
+
+def _quoted(value: object) -> str:
+    return "unset" if value is None else f"`{value}`"
+
+
+def _is_beside(held: Held, task: Task) -> bool:
+    return (held.service_id, held.slot) == (task.service_id, task.slot) and held.task_id != task.id
+
+
+def _volumes_in(container: Json) -> dict[str, str]:
+    """Return the names of a container's volumes by their paths in it."""
+    points = container.get("Mounts") or ()
+    return {one["Destination"]: one["Name"] for one in points if one["Type"] == "volume"}
+
+
+def _ended_at(container: Json) -> tuple[bool, str]:
+    """Sort containers by the time when they ended; running ones come last."""
+    state = container["State"]
+    return state["Status"] in _ALIVE, state["FinishedAt"]
+
+
+def _use_of(volume: Json) -> tuple[Place, str]:
+    """Return the slot and the target of an unnamed volume."""
+    labels = volume["Labels"]
+    service_id = ServiceId(labels.get(f"{container_spec.PREFIX}service_id", ""))
+    return (service_id, descriptions.slot_of(labels)), labels[container_spec.VOLUME_LABEL]

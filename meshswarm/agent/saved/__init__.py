@@ -1,0 +1,1 @@
+"""Save what the agent's next process must know."""

@@ -1,0 +1,134 @@
+"""Save an agent's assignments and statuses for its next process.
+
+The file only saves time: the runtimes and the managers know the truth. So it is not synced to disk,
+and a damaged file is ignored.
+"""
+
+import logging
+import threading
+from collections.abc import Iterable
+from pathlib import Path
+
+from attrs import Factory, frozen
+
+from meshswarm.agent.saved.state_keys import StateKeys
+from meshswarm.agent.task_record import Records, TaskRecord
+from meshswarm.errors import Corrupt
+from meshswarm.formats import codec
+from meshswarm.ids import ClusterId, NodeId, TaskId
+from meshswarm.model.task import TaskStatus
+from meshswarm.pacing.thread_pace import unhurried
+from meshswarm.store.assignments import Assignment
+
+log = logging.getLogger(__name__)
+
+AT_ONCE = 100
+"""This number of records is encoded without a pause."""
+
+SHARE = 0.5
+"""With more records, the thread works for this share of the time, and pauses for the rest."""
+
+
+@frozen(kw_only=True)
+class Memory:
+    """The content of the file."""
+
+    cluster_id: ClusterId
+    node_id: NodeId
+    assignments: tuple[Assignment, ...] = ()
+    statuses: dict[TaskId, TaskStatus] = Factory(dict)
+
+
+@frozen
+class _Encoded:
+    """A record as it was last written."""
+
+    assignment: Assignment
+    assignment_bytes: bytes
+    status: TaskStatus
+    status_bytes: bytes
+    """The task's id, then its status."""
+
+
+class MemoryFile:
+    """The file `state.cbor` in the agent's data directory."""
+
+    def __init__(
+        self, path: Path, cluster_id: ClusterId, node_id: NodeId, keys: StateKeys | None = None
+    ) -> None:
+        self._path = path
+        self._keys = keys or StateKeys()
+        self._cluster_id = cluster_id
+        self._node_id = node_id
+        self._encoded: dict[TaskId, _Encoded] = {}
+        self._lock = threading.Lock()
+
+    def load(self) -> dict[TaskId, TaskRecord]:
+        """Return the saved records, none of them confirmed; empty if the file cannot be used."""
+        try:
+            memory = codec.decode(self._keys.read(self._path), Memory)
+        except FileNotFoundError:
+            return {}
+        except (Corrupt, codec.Undecodable) as error:
+            log.warning("forgot my assignments, file=%s: %s", self._path, error.message)
+            return {}
+        if (memory.cluster_id, memory.node_id) != (self._cluster_id, self._node_id):
+            log.warning("file=%s is of node=%s, not mine", self._path, memory.node_id)
+            return {}
+        return {
+            a.task.id: TaskRecord(
+                task_id=a.task.id,
+                assignment=a,
+                told_at_ms=a.task.created_at_ms,
+                status=memory.statuses.get(a.task.id, a.task.status),
+            )
+            for a in memory.assignments
+        }
+
+    def save(self, records: Records) -> None:
+        """Write the records that have an assignment.
+
+        This may be called from any thread; raises OSError.
+        """
+        with self._lock:
+            self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            self._keys.write(self._path, self.encoded(records))
+
+    def encoded(self, records: Records) -> bytes:
+        """Return the file's data, a `Memory`. Only what changed since the last call is encoded
+        again."""
+        kept: dict[TaskId, _Encoded] = {}
+        for some in _in_steps(sorted(records)):
+            for task_id in some:
+                record = records[task_id]
+                if record.assignment is not None:
+                    known = self._encoded.get(task_id)
+                    kept[task_id] = _encoded(task_id, record.assignment, record.status, known)
+        self._encoded = kept
+        head = {"node_id": self._node_id, "cluster_id": self._cluster_id}
+        parts = [codec.dumps(part) for pair in head.items() for part in pair]
+        parts += [codec.dumps("assignments"), codec.array_head(len(kept))]
+        parts += [one.assignment_bytes for one in kept.values()]
+        parts += [codec.dumps("statuses"), codec.map_head(len(kept))]
+        parts += [one.status_bytes for one in kept.values()]
+        return b"".join([codec.map_head(4), *parts])
+
+
+def _in_steps(task_ids: list[TaskId]) -> Iterable[list[TaskId]]:
+    """Divide the ids into steps. If there are several, pause after each for other threads."""
+    steps = [task_ids[start : start + AT_ONCE] for start in range(0, len(task_ids), AT_ONCE)]
+    return unhurried(steps, SHARE) if len(steps) > 1 else steps
+
+
+def _encoded(
+    task_id: TaskId, assignment: Assignment, status: TaskStatus, known: _Encoded | None
+) -> _Encoded:
+    """Encode a record. An assignment that has not changed since `known` is not encoded again."""
+    if known is None or known.assignment is not assignment:
+        assignment_bytes = codec.encode(assignment)
+    elif known.status is status:
+        return known
+    else:
+        assignment_bytes = known.assignment_bytes
+    status_bytes = codec.dumps(task_id) + codec.encode(status)
+    return _Encoded(assignment, assignment_bytes, status, status_bytes)

@@ -1,0 +1,1 @@
+"""Answer requests about this node's tasks: logs, pipes and statistics."""

@@ -1,0 +1,1 @@
+"""Carry a client's requests and pipes to a manager that answers."""

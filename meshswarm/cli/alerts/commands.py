@@ -1,0 +1,152 @@
+"""`meshswarm alert add|ls|rm|test|status`: send messages about trouble, and show what fires."""
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import Output, Stale, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True)
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the receiver.")]
+
+
+@app.callback()
+def alert() -> None:
+    """Get messages about trouble, and see what is wrong now."""
+
+
+@app.command("add")
+def add(
+    ctx: typer.Context,
+    name: Name,
+    webhook: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL",
+            help="Post each message as JSON to this URL. With -, read the URL from standard input.",
+        ),
+    ] = None,
+    command: Annotated[
+        str | None,
+        typer.Option(
+            metavar="'PROGRAM ARGS'",
+            help="Run this command on the leader, without a shell, with each message as JSON on "
+            "its standard input.",
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Add a receiver of alerts, or replace its target.
+
+    The URL or command is encrypted like a secret. Only admins may add receivers.
+
+    Example: `meshswarm alert add chat --webhook https://chat.example.com/hooks/KEY`
+    """
+    from meshswarm.cli.alerts.receivers import add_receiver, target_of
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.model.alert import ReceiverKind
+    from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
+
+    if (webhook is None) == (command is None):
+        raise typer.BadParameter("give either --webhook or --command")
+    if webhook == "-":
+        webhook = sys.stdin.buffer.read(2 * MAX_TARGET_BYTES).decode(errors="replace").strip()
+    kind = ReceiverKind.COMMAND if webhook is None else ReceiverKind.WEBHOOK
+    options, text = options_of(ctx, output), webhook or command or ""
+    target_of(kind, text)  # refuse a wrong target without asking the cluster
+    outcome = ask(options, lambda client: add_receiver(client, name, kind, text))
+    show(options, effects(outcome.effects))
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the receivers, with the messages that wait for them.
+
+    Example: `meshswarm alert ls`
+    """
+    from meshswarm.cli.alerts.rows import receivers
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.store.view import Table
+
+    async def make(client: "Client", view: "View") -> "Listing":
+        if not view.alert_receivers and not stale:
+            await client.read(Table.ALERT_RECEIVERS)  # by itself, a hidden table is refused
+        return receivers(view, now_ms())
+
+    tables = (Table.ALERT_RECEIVERS, Table.NOTIFICATIONS)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+@app.command("rm")
+def rm(ctx: typer.Context, name: Name, output: Output = None) -> None:
+    """Remove a receiver, and the messages that wait for it.
+
+    Example: `meshswarm alert rm chat`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.store.topics.alerts import RemoveReceiver
+
+    options, command = options_of(ctx, output), RemoveReceiver(name=name)
+    show(options, effects(ask(options, lambda client: client.propose(command)).effects))
+
+
+@app.command("test")
+def check(ctx: typer.Context, name: Name, output: Output = None) -> None:
+    """Let the leader send a test message, and wait for the result.
+
+    If the receiver accepts it, the messages that wait for it follow at once.
+
+    Example: `meshswarm alert test chat`
+    """
+    from meshswarm.cli.alerts.receivers import check_receiver
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+
+    options = options_of(ctx, output)
+    ask(options, lambda client: check_receiver(client, name))
+    show(options, effects([(name, "delivered")]))
+
+
+@app.command("status")
+def status(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the alerts that fire now, and what could not be delivered.
+
+    This also works without receivers.
+
+    Example: `meshswarm alert status`
+    """
+    from meshswarm.cli.alerts import rows
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.features.alerts.decide.firing import TABLES
+    from meshswarm.store.view import Table
+
+    async def make(_: "Client", view: "View") -> "Listing":
+        return rows.status(view, max(now_ms(), view.clock_ms))
+
+    tables = (*TABLES, Table.NOTIFICATIONS)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)

@@ -1,0 +1,97 @@
+"""Make the rows of `alert ls` and `alert status`. Pure. The keys of rows are the JSON contract."""
+
+from meshswarm.cli.terminal.messages import age
+from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.cli.terminal.rows import instant
+from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.model.alert import Alert, Notification, Receiver
+from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.view import View
+
+
+def receivers(view: View, now_ms: int) -> Listing:
+    """List the receivers, without the secret parts of their targets."""
+
+    def delivered(row: Row) -> str:
+        at_ms = view.alert_receivers[str(row["name"])].delivered_at_ms
+        return f"{age(at_ms, now_ms)} ago" if at_ms else "never"
+
+    rows = view.alert_receivers
+    return Listing(
+        columns=(
+            Column("NAME", "name", is_kept=True),
+            Column("KIND", "kind"),
+            Column("TARGET", "target"),
+            Column("DELIVERED", delivered),
+            Column("WAITING", "waiting", is_kept=True),
+            Column("ERROR", "error", is_note=True),
+        ),
+        rows=[receiver_row(view, rows[name]) for name in sorted(rows)],
+        if_empty="no receivers yet; `meshswarm alert add NAME --webhook URL` adds one",
+    )
+
+
+def receiver_row(view: View, receiver: Receiver) -> Row:
+    """Return the row of a receiver."""
+    queue = queue_of(view, receiver.name)
+    return {
+        "name": receiver.name,
+        "kind": receiver.kind.value,
+        "target": receiver.shown,
+        "updated_at": instant(receiver.updated_at_ms),
+        "delivered_at": instant(receiver.delivered_at_ms),
+        "waiting": len(queue),
+        "error": (queue[0].error or None) if queue else None,
+    }
+
+
+def status(view: View, now_ms: int) -> Listing:
+    """List the alerts that fire, and then the notifications whose delivery has failed."""
+    alerts = firing(view, now_ms)
+    failed = sorted((n for n in view.notifications.values() if n.error), key=lambda n: n.receiver)
+    rows = [*map(alert_row, alerts), *(_undelivered_row(view, one, now_ms) for one in failed)]
+    began = [*(one.since_ms for one in alerts), *(one.created_at_ms for one in failed)]
+    since = {row["name"]: at_ms for row, at_ms in zip(rows, began, strict=True)}
+    return Listing(
+        columns=(
+            Column("ALERT", "name", is_kept=True),
+            Column("STATE", "state", is_kept=True),
+            Column("SINCE", lambda row: age(since[row["name"]], now_ms)),
+            Column("CAUSE", "cause"),
+            Column("MESSAGE", "message", is_note=True),
+        ),
+        rows=rows,
+        if_empty="no alert fires, and no delivery has failed",
+    )
+
+
+def alert_row(alert: Alert) -> Row:
+    """Return the row of an alert."""
+    return {
+        "name": alert.key,
+        "kind": alert.kind.value,
+        "subject": alert.subject,
+        "state": "silenced" if alert.cause else "firing",
+        "since": instant(alert.since_ms),
+        "cause": alert.cause or None,
+        "message": alert.message,
+    }
+
+
+def _undelivered_row(view: View, first: Notification, now_ms: int) -> Row:
+    queue = queue_of(view, first.receiver)
+    keys = list(dict.fromkeys(change.alert.key for one in queue for change in one.changes))
+    about = keys[0] + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+    message = (
+        f"{first.receiver} has not got {about}: {first.error}; "
+        f"attempt {first.attempts + 1} follows in {age(now_ms, first.not_before_ms)}"
+    )
+    return {
+        "name": f"undelivered/{first.receiver}",
+        "kind": "undelivered",
+        "subject": first.receiver,
+        "state": "retrying",
+        "since": instant(first.created_at_ms),
+        "cause": None,
+        "message": message,
+    }

@@ -1,0 +1,1 @@
+"""`meshswarm cluster backup` and `cluster restore`."""

@@ -1,0 +1,1 @@
+"""`meshswarm client`: keys and credentials of people and programs."""

@@ -1,0 +1,291 @@
+"""`meshswarm client`: let people and programs use the cluster, and take that back."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from attrs import evolve
+
+from meshswarm.cli.clients import credentials as client_credentials
+from meshswarm.cli.terminal.complete import complete_client, complete_stack
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.model.access import AccessRole
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from meshswarm.cli.terminal.output import Listing, Row
+    from meshswarm.client import Client
+    from meshswarm.model.member import Member
+    from meshswarm.settings import ClientContext, ManagerRow
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
+
+
+@app.command("add")
+def add(
+    ctx: typer.Context,
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="NAME", help="The name of the client, which `meshswarm cluster log` shows."
+        ),
+    ],
+    role: Annotated[
+        AccessRole,
+        typer.Option(
+            "--role",
+            help="`admin` may do everything, `deploy` may change services and what belongs to "
+            "them, and `view` may look at everything but secrets.",
+        ),
+    ] = AccessRole.ADMIN,
+    stacks: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--stack",
+            metavar="STACK",
+            help="Let the client change only this stack. Repeat the option for several. Without "
+            "--role, the role is then `deploy`.",
+            autocompletion=complete_stack,
+        ),
+    ] = None,
+    key: Annotated[
+        str | None,
+        typer.Option(
+            "--key",
+            metavar="PUBLIC_KEY",
+            help="The public key that `meshswarm client key` printed for the client. With the key "
+            "of a present client, change what it may do.",
+            show_default="make a key",
+        ),
+    ] = None,
+) -> None:
+    """Add a client, and print the command that gives it access.
+
+    Run that command where the client uses the cluster. The line in it is a secret, which is kept
+    nowhere else. With --key, there is no secret to print: the output is the client's `client.toml`.
+
+    Example: `meshswarm client add anna --role deploy --stack shop`
+    """
+    from meshswarm.cli.contexts.connection import ask, context_used
+    from meshswarm.mesh import keys
+
+    options = options_of(ctx, None)
+    if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
+        role = AccessRole.DEPLOY
+    _check(name, key)
+    context = context_used(options)
+    pair = keys.generate() if key is None else None
+    public_key = pair.public if pair is not None else (key or "").encode()
+    managers = ask(options, lambda client: _add(client, name, public_key, role, stacks or []))
+    if pair is None:
+        _print_file(context, name, managers)
+        return
+    from meshswarm.cli.contexts.line import PortableContext, line_of
+
+    whole = PortableContext(
+        cluster=context.cluster, client=name, keys=pair, managers=tuple(managers)
+    )
+    say(f"Run this where {name} uses the cluster. The line is a secret, and is not shown again:")
+    print(f"meshswarm context add {line_of(whole)}")
+
+
+def _check(name: str, key: str | None) -> None:
+    """Raise a usage error if the name or the key is not valid."""
+    from meshswarm.settings import ClientRow
+
+    try:
+        ClientRow(name=name, public_key=b"0" * 40)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="NAME") from error
+    try:
+        ClientRow(name=name, public_key=(key or "0" * 40).encode())
+    except ValueError as error:
+        raise typer.BadParameter(
+            "it must be the 40 characters that `meshswarm client key` prints, in single quotes",
+            param_hint="--key",
+        ) from error
+
+
+async def _add(
+    client: "Client", name: str, public_key: bytes, role: AccessRole, stacks: list[str]
+) -> "list[ManagerRow]":
+    """Add the client, and return the present managers."""
+    from meshswarm.errors import Conflict
+    from meshswarm.model.access import Access
+    from meshswarm.settings import ManagerRow
+    from meshswarm.store.topics.members import PutClientKey
+    from meshswarm.store.view import Table
+
+    managers = [
+        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
+        for one in await client.managers()
+    ]
+    clients = present_clients(await client.read(Table.MEMBERS))
+    present = clients.get(name)
+    if present is not None and present.public_key != public_key:
+        raise Conflict(
+            f"there is a client {name} already",
+            hint=f"for a new key: `meshswarm client revoke {name}`, then add it again; for another "
+            f"role: `meshswarm client add {name} --role ROLE --key "
+            f"'{present.public_key.decode()}'`",
+        )
+    access = Access(role=role, stacks=tuple(stacks))
+    if present is not None:
+        clients[name] = evolve(present, access=access)
+        _refuse_without_admin(clients.values())
+    await client.propose(PutClientKey(name=name, public_key=public_key, access=access))
+    return managers
+
+
+def _print_file(context: "ClientContext", name: str, managers: "list[ManagerRow]") -> None:
+    """Print the context of a client that has its own key."""
+    from meshswarm.cli.contexts.text import context_text
+
+    say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
+    print(context_text(context.cluster, name, "client.key", managers), end="")
+
+
+@app.command("key")
+def key_(
+    file: Annotated[
+        Path,
+        typer.Argument(metavar="FILE", help="The new key file.", show_default="client.key"),
+    ] = Path("client.key"),
+) -> None:
+    """Make a key for yourself, and print its public half.
+
+    Give that half to an admin of the cluster, and keep the secret half for yourself. The admin runs
+    `meshswarm client add NAME --key PUBLIC_KEY`, which prints the `client.toml` that belongs beside
+    the key file.
+
+    Example: `meshswarm client key ~/.config/meshswarm/client.key`
+    """
+    from meshswarm.mesh import keys
+
+    pair = keys.generate()
+    keys.save(pair, file)
+    say("An admin of the cluster lets you in with: meshswarm client add NAME --key 'PUBLIC_KEY'")
+    print(pair.public.decode())
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
+) -> None:
+    """List the clients that may use the cluster.
+
+    Example: `meshswarm client ls --filter role=admin`
+    """
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.cli.terminal.output import Column, Listing
+    from meshswarm.store.view import Table
+
+    columns = (
+        Column("NAME", "name", is_kept=True),
+        Column("ROLE", "role", is_kept=True),
+        Column("STACKS", lambda row: row["stacks"] or "all"),
+        Column("AGE", "age"),
+        Column("PUBLIC KEY", "public_key", is_wide=True),
+    )
+
+    async def make(client: "Client", view: "View") -> "Listing":
+        now = now_ms()
+        rows = [client_row(member, now) for member in present_clients(view).values()]
+        return Listing(columns=columns, rows=rows, if_empty="the cluster has no clients")
+
+    show_list(options_of(ctx, output), (Table.MEMBERS,), make, filters=filters, watch=watch)
+
+
+def client_row(member: "Member", now_ms: int) -> "Row":
+    """Return a client for programs."""
+    from meshswarm.cli.terminal.messages import age
+    from meshswarm.cli.terminal.rows import instant
+
+    return {
+        "name": member.name,
+        "id": member.id,
+        "role": member.access.role.value,
+        "stacks": list(member.access.stacks),
+        "public_key": member.public_key.decode(),
+        "created_at": instant(member.since_ms),
+        "age": age(member.since_ms, now_ms),
+    }
+
+
+@app.command("revoke")
+def revoke(
+    ctx: typer.Context,
+    names: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="NAME...", help="The names of the clients.", autocompletion=complete_client
+        ),
+    ],
+    output: Output = None,
+) -> None:
+    """Take access back from clients. Their open connections end within a second.
+
+    Their keys can never be used again. A client can be added again with a new key.
+
+    Example: `meshswarm client revoke anna`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+
+    options = options_of(ctx, output)
+    show(options, effects(ask(options, lambda client: _revoke(client, names))))
+
+
+app.command("token")(client_credentials.token)
+app.command("certificate")(client_credentials.certificate)
+app.command("credentials")(client_credentials.credentials)
+app.command("logout")(client_credentials.logout)
+
+
+async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:
+    """Remove all of these clients, or none of them."""
+    from meshswarm.errors import NotFound
+    from meshswarm.store.commands import Group
+    from meshswarm.store.topics.members import RemoveMember
+    from meshswarm.store.view import Table
+
+    clients = present_clients(await client.read(Table.MEMBERS))
+    unknown = [name for name in names if name not in clients]
+    if unknown:
+        raise NotFound(f"there is no client {', '.join(unknown)}", hint="meshswarm client ls")
+    _refuse_without_admin(row for name, row in clients.items() if name not in names)
+    commands = [RemoveMember(member_id=clients[name].id) for name in dict.fromkeys(names)]
+    # In one request, because this client may be among them.
+    outcome = await client.propose(Group(commands=commands))
+    for part in outcome.parts:
+        if part.error is not None:
+            raise part.error
+    return [effect for part in outcome.parts for effect in part.effects]
+
+
+def present_clients(view: "View") -> "dict[str, Member]":
+    """Return the clients that may use the cluster, by name in alphabetical order."""
+    from meshswarm.model.member import MemberRole
+
+    members = sorted(view.members.values(), key=lambda member: member.name)
+    return {
+        member.name: member
+        for member in members
+        if member.role is MemberRole.CLIENT and not member.is_removed
+    }
+
+
+def _refuse_without_admin(clients: "Iterable[Member]") -> None:
+    """Raise `Conflict` if none of these clients is an admin: nobody could add one any more."""
+    from meshswarm.errors import Conflict
+
+    if all(client.access.role is not AccessRole.ADMIN for client in clients):
+        raise Conflict(
+            "no admin would be left, and nobody could change the cluster any more",
+            hint="add another first: `meshswarm client add NAME`",
+        )

@@ -1,0 +1,1 @@
+"""`meshswarm cluster` and `meshswarm journal`: the managers and their log."""

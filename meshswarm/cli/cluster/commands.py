@@ -1,0 +1,187 @@
+"""`meshswarm cluster`: show managers and log, change the leader, and back up the state."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.backup.commands import backup
+from meshswarm.cli.backup.restore import restore
+from meshswarm.cli.cluster import join_tokens, lock
+from meshswarm.cli.cluster.recover import recover
+from meshswarm.cli.nodes.joining import init
+from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.answers import Elected, LogLine
+    from meshswarm.client import Client
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="Show the managers and their log; back up the cluster.",
+)
+app.command("init")(init)
+app.add_typer(join_tokens.app, name="token")
+app.command("lock")(lock.lock)
+app.command("unlock")(lock.unlock)
+app.command("backup")(backup)
+app.command("restore")(restore)
+app.command("recover")(recover)
+
+
+@app.command("status")
+def status(ctx: typer.Context, output: Output = None) -> None:
+    """Show the state of each manager, even without a quorum.
+
+    The exit code is 7 if no manager leads. `-o wide` adds the measurements of each manager (LAG:
+    how late its event loop ran) and how much of the log each other manager has.
+
+    Example: `meshswarm cluster status -o json`
+    """
+    from meshswarm.calls.attempts import denied
+    from meshswarm.cli.cluster import status_tables as cluster_status
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.contexts.known_managers import doubt_managers
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.errors import KeyRefused
+
+    options = options_of(ctx, output)
+    doubt_managers()
+    answers = ask(options, lambda client: client.statuses())
+    if answers and all(isinstance(answer.error, KeyRefused) for answer in answers):
+        raise denied([f"{answer.name} ({answer.address})" for answer in answers])
+    leader = cluster_status.leader_of(answers)
+    show(options, cluster_status.cluster_status(answers))
+    if leader is not None and leader.brake:
+        say(f"warning: {leader.brake}")
+    for here, there, index in cluster_status.differences(answers):
+        say(f"warning: {here} found that the state of {there} differs, up to entry {index}")
+    if options.format is Format.WIDE:
+        print()
+        show(options, cluster_status.measures(answers))
+    if leader is None:
+        what, hint = cluster_status.without_leader(answers)
+        say(f"{what}\n hint: {hint}")
+        raise typer.Exit(7)
+    if options.format is Format.WIDE:
+        print()
+        show(options, cluster_status.peer_progress(leader))
+
+
+@app.command("log")
+def log(
+    ctx: typer.Context,
+    follow: Annotated[
+        bool,
+        typer.Option("--follow", "-f", help="Keep printing new entries as they are committed."),
+    ] = False,
+    tail: Annotated[
+        int,
+        typer.Option(
+            "--tail",
+            "-n",
+            min=0,
+            metavar="N",
+            help="Print this number of entries from the end of the log.",
+        ),
+    ] = 50,
+    start: Annotated[
+        int | None,
+        typer.Option(
+            "--from", min=1, metavar="INDEX", help="Print all entries from this index on instead."
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Print the log of all changes: when, by whom, and what.
+
+    Managers replicate this log. It also lists requests that the cluster then refused.
+
+    Example: `meshswarm cluster log --follow`
+    """
+    from meshswarm.cli.contexts.connection import ask
+
+    options = options_of(ctx, output)
+    ask(options, lambda client: _print_log(client, options, start, tail, follow))
+
+
+async def _print_log(
+    client: "Client", options: Options, start: int | None, tail: int, follow: bool
+) -> None:
+    from contextlib import aclosing
+
+    from meshswarm.cli.terminal.output import show_document, show_json_line, terminal_width
+    from meshswarm.cli.terminal.rows import instant
+    from meshswarm.ids import Index
+
+    first = None if start is None else Index(start)
+    held: list[dict[str, object]] = []
+    width = terminal_width(options)
+    lines = client.log(start=first, tail=None if start is not None else tail, follow=follow)
+    async with aclosing(lines) as entries:
+        async for line in entries:
+            row: dict[str, object] = {
+                "index": line.index,
+                "term": line.term,
+                "at": None if line.at_ms is None else instant(line.at_ms),
+                "by": line.by,
+                "words": line.words,
+            }
+            if options.format in (Format.TABLE, Format.WIDE, Format.NAME):
+                print(_line(line, width), flush=follow)
+            elif follow:
+                show_json_line(row)
+            else:
+                held.append(row)
+    if options.format in (Format.JSON, Format.YAML) and not follow:
+        show_document(options, held)
+
+
+def _line(line: "LogLine", width: int | None) -> str:
+    """Return a log entry as one line, or wrapped to a terminal of this width."""
+    from meshswarm.cli.terminal.rows import instant
+    from meshswarm.cli.terminal.tables import hanging
+
+    at = instant(line.at_ms or 0) or "-"
+    if width is None:
+        return f"{line.index:>7} {line.term:>4}  {at:24}  {line.by:12}  {line.words}"
+    time = f"{at[5:10]} {at[11:19]}Z" if line.at_ms else at  # without year and milliseconds
+    return hanging(f"{line.index:>6} {line.term:>3}  {time:15}  {line.by:8}  ", line.words, width)
+
+
+@app.command("elect")
+def elect(
+    ctx: typer.Context,
+    node: Annotated[
+        str | None,
+        typer.Argument(
+            help="The manager that is to lead.",
+            metavar="[NODE]",
+            show_default="the most suitable one",
+            autocompletion=complete_node,
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Hand leadership to another manager, without an interruption.
+
+    Example: `meshswarm cluster elect n2`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import Column, Listing, show
+
+    options = options_of(ctx, output)
+    elected = ask(options, lambda client: _elect(client, node))
+    row = {"leader": elected.leader, "term": elected.term}
+    columns = (Column("LEADER", "leader"), Column("TERM", "term"))
+    show(options, Listing(columns=columns, rows=[row], name_key="leader", document=row))
+
+
+async def _elect(client: "Client", node: str | None) -> "Elected":
+    from meshswarm.store.view import Table
+
+    if node is None:
+        return await client.elect()
+    view = await client.read(Table.NODES)
+    return await client.elect(view.find_node(node).id)

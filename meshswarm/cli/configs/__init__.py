@@ -1,0 +1,1 @@
+"""`meshswarm config` and `meshswarm secret`."""

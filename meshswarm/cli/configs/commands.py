@@ -1,0 +1,126 @@
+"""`meshswarm config`: config files for services, and the files of a new cluster."""
+
+from enum import Enum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshswarm.cli.configs import config_and_secret
+from meshswarm.cli.nodes.add_node import add_node
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.pair_arguments import split_pair
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="Store configuration files for services; set up a cluster.",
+)
+config_and_secret.add_to(app, "config")
+app.command("add-node")(add_node)
+
+
+@app.command("init")
+def init(
+    out: Annotated[
+        Path, typer.Option("--out", help="The folder for the new files.", metavar="DIR")
+    ],
+    node: Annotated[
+        list[str],
+        typer.Option(
+            "--node",
+            metavar="NAME=HOST:PORT",
+            help="The name of a manager, and the address at which the other nodes reach it. "
+            "Repeat the option for each manager. Three managers survive the loss of one, "
+            "and five the loss of two.",
+        ),
+    ],
+    worker: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--worker",
+            metavar="NAME",
+            help="The name of a worker: a node that runs tasks but is no manager. Repeat the "
+            "option for each worker.",
+        ),
+    ] = None,
+    cluster: Annotated[
+        str, typer.Option("--cluster", metavar="NAME", help="The name of the new cluster.")
+    ] = "meshswarm",
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Overwrite existing files. The new files have new keys and belong to a new "
+            "cluster.",
+        ),
+    ] = False,
+) -> None:
+    """Write settings and a key for each node, and a client context.
+
+    Example: `meshswarm config init --node n1=10.0.0.1:4747 --node n2=10.0.0.2:4747 --node
+    n3=10.0.0.3:4747 --out ./cluster`
+    """
+    from meshswarm.cli.nodes.new_cluster import nodes_on_hosts, write_cluster
+
+    nodes = nodes_on_hosts(out, [_parse_node(text) for text in node], worker or [])
+    files = write_cluster(
+        nodes, name=cluster, client=out / "client.toml", client_key=out / "client.key", force=force
+    )
+    for file in files:
+        print(file)
+    say("")
+    say(f"Next, copy NAME.toml and NAME.key of each node from {out} to its host, and run there")
+    say("  meshswarm node start --config NAME.toml")
+    if len(node) > 1:
+        say("(the first start needs all managers; from then on a majority of them is enough)")
+    say(f"Then use the cluster from any host that has {out / 'client.toml'} and client.key:")
+    say(f"  meshswarm --context {out / 'client.toml'} cluster status")
+    if len(node) % 2 == 0:
+        say(f"warning: {len(node)} managers survive no more failures than {len(node) - 1} would")
+
+
+class Example(Enum):
+    """The files that `config example` prints."""
+
+    SETTINGS = "node.toml"
+    UNIT = "meshswarm.service"
+    STACK = "compose.yml"
+    BOARD = "grafana.json"
+
+
+@app.command("example")
+def example(
+    name: Annotated[
+        Example,
+        typer.Argument(
+            metavar="[FILE]",
+            help="The file to print: node.toml explains all settings of a node, meshswarm.service "
+            "is a systemd unit, compose.yml is the Compose file of the demo, and grafana.json is a "
+            "dashboard for the metrics.",
+        ),
+    ] = Example.SETTINGS,
+) -> None:
+    """Print an annotated example file.
+
+    Example: `meshswarm config example meshswarm.service > /etc/systemd/system/meshswarm.service`
+    """
+    print(example_text(name.value), end="")
+
+
+def example_text(name: str) -> str:
+    """Return the text of an example file."""
+    import meshswarm
+
+    package = Path(meshswarm.__file__).parent
+    source = package.parent / "config" / ("demo" if name == Example.STACK.value else "")
+    folders = (package / "examples", source)  # of an installed package, and of the source tree
+    file = next(file for folder in folders if (file := folder / name).is_file())
+    return file.read_text(encoding="utf-8")
+
+
+def _parse_node(text: str) -> tuple[str, str]:
+    form = "NAME=HOST:PORT"
+    name, address = split_pair(text, form, "--node")
+    if ":" not in address:
+        raise typer.BadParameter(f"{text!r} is not {form}: PORT is missing", param_hint="--node")
+    return name, address

@@ -1,0 +1,428 @@
+"""`meshswarm config|secret create|ls|inspect|update|rm`: files that the cluster keeps for services.
+
+Both groups share these commands. The name of the group says whether a command is about configs or
+secrets.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.complete import complete_file
+from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
+from meshswarm.cli.terminal.messages import age, now_ms, say
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    Detach,
+    Options,
+    Output,
+    Stale,
+    Timeout,
+    options_of,
+)
+from meshswarm.cli.terminal.pair_arguments import split_pair
+
+if TYPE_CHECKING:
+    from meshswarm.answers import FileRow
+    from meshswarm.cli.terminal.output import Listing, Row
+    from meshswarm.client import Client
+    from meshswarm.model.config import Config
+    from meshswarm.model.file import FileKind, Secret
+    from meshswarm.store.commands import Command
+
+OWNER_LABEL = "io.meshswarm.stack"
+"""The label with the name of the stack whose file defines the config or secret."""
+
+Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
+Known = Annotated[
+    str,
+    typer.Argument(
+        help="The name of the config or secret.", metavar="NAME", autocompletion=complete_file
+    ),
+]
+File = Annotated[
+    Path | None,
+    typer.Argument(help="The file with the content, or - for standard input.", metavar="FILE"),
+]
+Literal = Annotated[
+    str | None,
+    typer.Option(
+        "--literal",
+        metavar="TEXT",
+        help="Use this text as the content. Your shell may keep it in its history.",
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--label", "-l", metavar="NAME=VALUE", help="Add a label. Repeat the option for more."
+    ),
+]
+
+
+def add_to(app: typer.Typer, kind: str) -> None:
+    """Add the commands to the group for configs or secrets."""
+    example = "nginx.conf" if kind == "config" else "db_password"
+    app.command("create", help=_CREATE.format(kind=kind, example=example))(create)
+    app.command("ls", help=_LS.format(kind=kind))(ls)
+    app.command("inspect", help=_INSPECT.format(kind=kind, example=example))(inspect)
+    app.command("update", help=_UPDATE.format(kind=kind, example=example))(update)
+    app.command("rm", help=_RM.format(kind=kind, example=example))(rm)
+
+
+_CREATE = """Store a {kind} in the cluster, for services to use as a file.
+
+Example: `meshswarm {kind} create {example} ./{example}`"""
+_LS = """List the {kind}s and the services that use them.
+
+Example: `meshswarm {kind} ls -o json`"""
+_INSPECT = """Print the details of a {kind}.
+
+The content of a config is printed too. The content of a secret is never shown.
+
+Example: `meshswarm {kind} inspect {example}`"""
+_UPDATE = """Change the content or labels of a {kind}.
+
+New content is rolled out to the services that use the {kind}. Services with `on_config_change` get
+it in their running tasks instead. The old content is kept as long as a service can be rolled back
+to it.
+
+Example: `meshswarm {kind} update {example} ./{example}`"""
+_RM = """Remove {kind}s that no service uses.
+
+Example: `meshswarm {kind} rm {example}`"""
+
+
+def create(
+    ctx: typer.Context,
+    name: Name,
+    file: File = None,
+    literal: Literal = None,
+    label: Labels = None,
+    output: Output = None,
+) -> None:
+    """See `_CREATE`."""
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.ids import Version
+
+    options, kind = options_of(ctx, output), _kind(ctx)
+    _check_name(name)
+    content, labels = _content(file, literal), _labels(label or ())
+
+    async def work(client: "Client") -> None:
+        command = await put(client, kind, name, content, labels, Version(0))
+        _show_effects(options, (await client.propose(command)).effects)
+
+    ask(options, work)
+
+
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """See `_LS`."""
+    options, kind = options_of(ctx, output, stale=stale), _kind(ctx)
+
+    async def once(client: "Client") -> "Listing":
+        return listing(await client.files(kind), now_ms())
+
+    async def ever(client: "Client") -> "AsyncGenerator[Listing, None]":
+        async with aclosing(client.watch_files(kind)) as newer:
+            async for rows in newer:
+                yield listing(rows, now_ms())
+
+    show_listings(options, once, ever, filters=filters, watch=watch)
+
+
+def inspect(ctx: typer.Context, name: Known, output: Output = None) -> None:
+    """See `_INSPECT`."""
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show_document
+
+    options, kind = options_of(ctx, output), _kind(ctx)
+
+    async def work(client: "Client") -> "Row":
+        rows = [row for row in await client.files(kind) if row.name == name]
+        document = dict(_row(rows[0])) if rows else {}
+        present = await _present(client, kind, name)
+        return document | _shown(present)
+
+    show_document(options, ask(options, work))
+
+
+def update(
+    ctx: typer.Context,
+    name: Known,
+    file: File = None,
+    literal: Literal = None,
+    label_add: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Set a label. Repeat the option for more."),
+    ] = None,
+    label_rm: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="Remove a label. Repeat the option for more."),
+    ] = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """See `_UPDATE`."""
+    from meshswarm.cli.contexts.connection import ask
+
+    options, kind = options_of(ctx, output), _kind(ctx)
+    added, removed = _labels(label_add or ()), label_rm or ()
+    if file is None and literal is None and not added and not removed:
+        raise typer.BadParameter("nothing to change: name a file, or labels", param_hint="FILE")
+    content = None if file is None and literal is None else _content(file, literal)
+
+    async def work(client: "Client") -> None:
+        from meshswarm.cli.services.wait_state import Goal
+        from meshswarm.cli.terminal.progress import wait
+        from meshswarm.store.commands import UseNewest
+
+        present = await _present(client, kind, name)
+        for key in removed:
+            if key not in present.labels:
+                raise typer.BadParameter(f"{name} has no label {key!r}", param_hint="--label-rm")
+        labels = {key: text for key, text in present.labels.items() if key not in removed} | added
+        command = await put(client, kind, name, content, labels, present.version, present)
+        effects = (await client.propose(command)).effects
+        done: tuple[tuple[str, str], ...] = ()
+        if content is not None:
+            done = (await client.propose(UseNewest(kind=kind, name=name))).effects
+        _show_effects(options, (*effects, *done))
+        rolled = frozenset(service for service, effect in done if effect != "unchanged")
+        if rolled and not detach:
+            await wait(client, options, Goal(whole=rolled, is_step=True), timeout)
+
+    try:
+        ask(options, work)
+    except KeyboardInterrupt:
+        say("interrupted: the cluster completes the change; `meshswarm service ls` shows how far")
+        raise typer.Exit(130) from None
+
+
+def rm(
+    ctx: typer.Context,
+    names: Annotated[
+        list[str],
+        typer.Argument(
+            help="The names of the configs or secrets.",
+            metavar="NAME...",
+            autocompletion=complete_file,
+        ),
+    ],
+    output: Output = None,
+) -> None:
+    """See `_RM`."""
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.model.file import FileKind
+    from meshswarm.store.commands import RemoveConfig, RemoveSecret
+
+    options, kind = options_of(ctx, output), _kind(ctx)
+    remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
+
+    async def work(client: "Client") -> list[tuple[str, str]]:
+        return [
+            effect for name in names for effect in (await client.propose(remove(name=name))).effects
+        ]
+
+    _show_effects(options, ask(options, work))
+
+
+# --- requests to the cluster ----------------------------------------------------------------------
+
+
+async def put(
+    client: "Client",
+    kind: "FileKind",
+    name: str,
+    content: bytes | None,
+    labels: dict[str, str],
+    version: int | None = None,
+    present: "Config | Secret | None" = None,
+) -> "Command":
+    """Return the command that stores this content.
+
+    With `content` None, the command keeps the content of `present`.
+    """
+    from meshswarm.ids import Version
+    from meshswarm.model.config import Config
+    from meshswarm.model.file import FileKind, Secret
+    from meshswarm.store.commands import PutConfig, PutSecret
+
+    if content is not None:
+        _check_size(kind, name, len(content))
+    at = None if version is None else Version(version)
+    if content is None and isinstance(present, Secret):
+        return PutSecret(
+            name=name,
+            sealed=present.sealed,
+            digest=present.digest,
+            key_id=present.key_id,
+            labels=labels,
+            version=at,
+        )
+    if content is None:
+        assert isinstance(present, Config), "without new content there is an old one"
+        content = present.data
+    if kind is FileKind.CONFIG:
+        return PutConfig(name=name, data=content, labels=labels, version=at)
+    return await client.sealed(name, content, labels=labels, version=at)
+
+
+async def _present(client: "Client", kind: "FileKind", name: str) -> "Config | Secret":
+    from meshswarm.errors import NotFound
+
+    row = await row_of(client, kind, name)
+    if row is None:
+        raise NotFound(f"there is no {kind.value} {name!r}", hint=f"meshswarm {kind.value} ls")
+    return row
+
+
+async def row_of(client: "Client", kind: "FileKind", name: str) -> "Config | Secret | None":
+    """Return the config or secret with this name, or None."""
+    from meshswarm.model.config import Config
+    from meshswarm.model.file import FileKind, Secret
+    from meshswarm.store.view import Table
+
+    table = Table.CONFIGS if kind is FileKind.CONFIG else Table.SECRETS
+    row = await client.row(table, name)
+    assert row is None or isinstance(row, Config | Secret), f"{table} holds {row!r:.50}"
+    return row
+
+
+# --- input ----------------------------------------------------------------------------------------
+
+
+def _kind(ctx: typer.Context) -> "FileKind":
+    from meshswarm.model.file import FileKind
+
+    assert ctx.parent is not None, "the commands are in a group"
+    return FileKind(ctx.parent.info_name)
+
+
+def _check_name(name: str) -> None:
+    from meshswarm.compose.convert.files import full_name
+    from meshswarm.compose.diagnostics import Unfit
+
+    try:
+        full_name(name)
+    except Unfit as error:
+        raise typer.BadParameter(str(error), param_hint="NAME") from None
+
+
+def _check_size(kind: "FileKind", name: str, size: int) -> None:
+    """Raise an error if the content is too large, before it is sent, or if a secret is empty.
+
+    Content that is far too large cannot be sent at all. An empty secret means that the command that
+    should write it has failed, as in `make-password | ...`.
+    """
+    from meshswarm.compose.convert.files import MAX_BYTES
+    from meshswarm.errors import Invalid
+    from meshswarm.model.file import FileKind
+
+    if not size and kind is FileKind.SECRET:
+        hint = f"printf %s PASSWORD | meshswarm secret create {name} -"
+        raise Invalid(f"the content is empty, so secret {name} is not stored", hint=hint)
+    most = MAX_BYTES[kind]
+    if size > most:
+        raise Invalid(
+            f"{kind.value} {name} has {size} bytes, and at most {most} are allowed",
+            hint="split the content, or put it into the image or a volume",
+        )
+
+
+def _content(file: Path | None, literal: str | None) -> bytes:
+    import sys
+
+    from meshswarm.errors import Invalid, NotFound
+
+    if (file is None) == (literal is None):
+        raise typer.BadParameter("name either a FILE (- for standard input), or --literal TEXT")
+    if literal is not None:
+        return literal.encode()
+    if str(file) == "-":
+        return sys.stdin.buffer.read()
+    assert file is not None
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        raise NotFound(f"there is no file {file}") from None
+    except OSError as error:
+        raise Invalid(f"cannot read {file}: {error.strerror}") from error
+
+
+def _labels(pairs: Sequence[str]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for pair in pairs:
+        name, value = split_pair(pair, "NAME=VALUE", "--label")
+        if name.startswith("io.meshswarm."):
+            raise typer.BadParameter(f"{name} is reserved for meshswarm", param_hint="--label")
+        found[name] = value
+    return found
+
+
+# --- output ---------------------------------------------------------------------------------------
+
+
+def listing(rows: Sequence["FileRow"], at_ms: int) -> "Listing":
+    """List configs or secrets. The keys are the JSON contract."""
+    from meshswarm.cli.terminal.output import Column, Listing
+
+    updated = {row.name: row.updated_at_ms for row in rows}
+    return Listing(
+        columns=(
+            Column("NAME", "name"),
+            Column("BYTES", "bytes"),
+            Column("UPDATED", lambda row: age(updated[str(row["name"])], at_ms)),
+            Column("USED BY", "used_by"),
+            Column("LABELS", "labels", is_wide=True),
+            Column("VERSION", "version", is_wide=True),
+            Column("KEPT", "kept", is_wide=True),
+        ),
+        rows=[_row(row) for row in rows],
+    )
+
+
+def _row(row: "FileRow") -> "Row":
+    from meshswarm.cli.terminal.rows import instant
+
+    return {
+        "name": row.name,
+        "bytes": row.bytes,
+        "labels": dict(row.labels),
+        "version": row.version,
+        "created_at": instant(row.created_at_ms),
+        "updated_at": instant(row.updated_at_ms),
+        "used_by": list(row.users),
+        "kept": row.kept,
+    }
+
+
+def _shown(row: "Config | Secret") -> dict[str, object]:
+    """Return the content of a config, as text if possible; return nothing for a secret."""
+    import base64
+
+    from meshswarm.model.config import Config
+
+    if not isinstance(row, Config):
+        return {}
+    try:
+        return {"data": row.data.decode()}
+    except UnicodeDecodeError:
+        return {"data_base64": base64.b64encode(row.data).decode()}
+
+
+def _show_effects(options: Options, effects: Sequence[tuple[str, str]]) -> None:
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects as listed
+
+    show(options, listed(effects))

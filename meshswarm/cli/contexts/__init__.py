@@ -1,0 +1,1 @@
+"""`meshswarm context`, and how each command finds its cluster."""

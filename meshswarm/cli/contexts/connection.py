@@ -1,0 +1,114 @@
+"""Find the cluster that a command uses, and connect to it."""
+
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from meshswarm.cli.contexts.files import (
+    Found,
+    built_in_contexts,
+    current,
+    dev_context,
+    dev_ended,
+    existing,
+    state_home,
+)
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Options
+from meshswarm.errors import MeshswarmError
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+    from meshswarm.settings import ClientContext
+
+T = TypeVar("T")
+
+
+def say_which(found: Found) -> None:
+    """Say which cluster is used, if the user may mean another one."""
+    if "_MESHSWARM_COMPLETE" in os.environ:
+        return
+    if found.is_chosen:
+        if dev_context() not in (None, found.file):
+            say(f"using the context {found.name}; `--context dev` names the dev cluster")
+    elif len(built_in_contexts()) > 1 or dev_ended().exists():
+        say(f"using the cluster of {found.file}; `--context PATH` names another")
+
+
+def context_used(options: Options) -> "ClientContext":
+    """Return the client context that a command uses with these options.
+
+    :raises MeshswarmError: if there is none, or if it is not valid.
+    """
+    from meshswarm.settings import load_client_context
+
+    named = options.context
+    return load_client_context(current().file if named is None else existing(named))
+
+
+@asynccontextmanager
+async def connect(named: Path | None) -> AsyncIterator["Client"]:
+    """Yield a client of the cluster that this context file describes, or the current context."""
+    from meshswarm.cli.contexts.known_managers import present_managers
+    from meshswarm.cli.contexts.line import context_in
+    from meshswarm.client import connected
+    from meshswarm.mesh.peers import Peer, PeerRole
+
+    if named is None:
+        found = current()
+        context = context_in(found.file)
+        say_which(found)
+    else:
+        context = context_in(existing(named))
+    managers = [
+        Peer(
+            name=manager.name,
+            role=PeerRole.MANAGER,
+            public_key=manager.public_key,
+            address=manager.address,
+        )
+        for manager in context.managers
+    ]
+    pair, name = context.keys, context.client
+    managers = await present_managers(context.cluster.id, pair, name, managers)
+    async with connected(
+        pair,
+        name=name,
+        managers=managers,
+        on_wait=say,
+        addresses_file=state_home() / "addresses",
+    ) as client:
+        yield client
+
+
+def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:
+    """Connect to the cluster, and return the result of `work`."""
+
+    import asyncio
+
+    async def session() -> T:
+        async with options.connect(options.context) as client:
+            if options.stale:
+                from meshswarm.cli.contexts.old_state import OldState
+
+                client = cast("Client", OldState(client))
+            return await work(client)
+
+    try:
+        return asyncio.run(session())
+    except ExceptionGroup as errors:
+        raise first_of(errors) from errors
+
+
+def first_of(errors: ExceptionGroup) -> BaseException:
+    """Return the error that explains a group of errors from parallel requests.
+
+    That is a broken pipe, if nobody reads our output any more, or else the first `MeshswarmError`.
+    """
+    found: BaseException | None = errors.subgroup(BrokenPipeError)
+    found = found or errors.subgroup(MeshswarmError)
+    while isinstance(found, BaseExceptionGroup):
+        found = found.exceptions[0]
+    return found or errors

@@ -1,0 +1,126 @@
+"""Keep the addresses of a cluster's present managers, which may differ from those in a context.
+
+Managers come and go, and nobody edits the contexts of all users. So a command asks one manager for
+the others, and keeps the answer for some time. If no manager answers, the context counts.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import frozen
+
+from meshswarm.cli.contexts.files import state_home
+from meshswarm.client import connected
+from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
+from meshswarm.ids import ClusterId
+from meshswarm.mesh.keys import KeyPair
+from meshswarm.mesh.links import Link
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.model.roster import KnownManager, Roster
+
+FRESH_S = 60.0
+"""How long the managers of a cluster are not asked for again."""
+
+ASK_S = 0.5
+"""How long one manager may take to name the others."""
+
+
+@frozen
+class Known:
+    """The content of a cluster's file."""
+
+    managers: tuple[KnownManager, ...]
+
+
+async def present_managers(
+    cluster_id: ClusterId, pair: KeyPair, name: str, managers: Sequence[Peer]
+) -> list[Peer]:
+    """Return the present managers of the cluster. Those that the context names come first."""
+    file = state_home() / "managers" / cluster_id
+    known = _load(file)
+    if known is None or time.time_ns() - file.stat().st_mtime_ns > 1e9 * FRESH_S:
+        asked = await _ask(pair, name, managers if known is None else merged(managers, known))
+        if asked is not None:
+            _save(file, asked)
+            known = asked
+    return list(managers) if known is None else merged(managers, known)
+
+
+def doubt_managers() -> None:
+    """Have the next command ask for the managers, because they may have changed."""
+    for file in (state_home() / "managers").glob("*"):
+        with suppress(OSError):
+            os.utime(file, (0, 0))
+
+
+def merged(managers: Sequence[Peer], known: Known) -> list[Peer]:
+    """Return the known managers, first those that the context names.
+
+    If none are known, return those of the context.
+    """
+    peers = {peer.id: peer for peer in manager_peers(known.managers)}
+    first = [peers.pop(manager.id) for manager in managers if manager.id in peers]
+    return [*first, *peers.values()] or list(managers)
+
+
+def manager_peers(managers: Iterable[KnownManager]) -> list[Peer]:
+    """Return the managers as peers."""
+    role = PeerRole.MANAGER
+    return [
+        Peer(name=one.name, role=role, public_key=one.public_key, address=one.address)
+        for one in managers
+    ]
+
+
+async def _ask(pair: KeyPair, name: str, managers: Sequence[Peer]) -> Known | None:
+    """Ask these managers at the same time for all managers, and return the first answer. Return
+    None if none of them answers: the first one may be gone for good."""
+    answers: asyncio.Queue[Known | None] = asyncio.Queue()
+
+    async def ask(link: Link) -> None:
+        try:
+            reply = await link.call(Lane.CONTROL, "managers", None, timeout_s=ASK_S)
+            roster = codec.decode(b"".join(reply.payloads), Roster, lenient=True)
+            answers.put_nowait(Known(roster.managers))
+        except MeshswarmError:
+            answers.put_nowait(None)
+
+    async with (
+        connected(pair, name=name, managers=managers) as client,
+        asyncio.TaskGroup() as group,
+    ):
+        asked = [group.create_task(ask(link), name=link.peer.name) for link in client.links]
+        try:
+            async with asyncio.timeout(ASK_S):
+                for _ in asked:
+                    if (known := await answers.get()) is not None:
+                        return known
+        except TimeoutError:
+            return None
+        finally:
+            for task in asked:
+                task.cancel()
+    return None
+
+
+def _load(file: Path) -> Known | None:
+    try:
+        return codec.decode(file.read_bytes(), Known, lenient=True)
+    except (OSError, codec.Undecodable):
+        return None
+
+
+def _save(file: Path, known: Known) -> None:
+    """Save the managers for the next command. If that fails, the next command asks again."""
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        aside = file.with_suffix(f".{os.getpid()}")
+        aside.write_bytes(codec.encode(known))
+        aside.replace(file)
+    except OSError:
+        return

@@ -1,0 +1,145 @@
+"""`meshswarm image push`, `ls` and `rm`."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import Output, Stale, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True)
+
+
+@app.callback()
+def image() -> None:
+    """Send images to the nodes without a registry."""
+
+
+@app.command("push")
+def push(
+    ctx: typer.Context,
+    names: Annotated[
+        list[str], typer.Argument(metavar="IMAGE...", help="Images as `docker images` names them.")
+    ],
+    nodes: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--node",
+            metavar="NODE",
+            help="Send it to this node instead of all. Others fetch it when a task needs it.",
+        ),
+    ] = None,
+    source: Annotated[
+        str | None,
+        typer.Option("--from", metavar="NODE", help="Take the image from this node's engine."),
+    ] = None,
+    stack: Annotated[
+        str | None,
+        typer.Option(help="The stack that the image is for, if you are limited to several stacks."),
+    ] = None,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Return once two nodes have the image.")
+    ] = False,
+) -> None:
+    """Send images from your engine to the nodes, and print their digests.
+
+    Only missing layers travel, and an interrupted push goes on where it stopped. Later deploys run
+    the pushed image under this name, and ask no registry for it.
+
+    Example: `meshswarm image push app:1`
+    """
+    from functools import partial
+
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.images.push import push_from_node, push_image
+    from meshswarm.cli.images.scope import scope_of
+    from meshswarm.errors import Invalid
+    from meshswarm.features.builds.agent.client_engine import use_docker_context
+    from meshswarm.store.view import Table
+
+    if source is None:
+        use_docker_context()
+
+    async def work(client: "Client") -> None:
+        view = await client.read(Table.NODES, Table.MEMBERS)
+        scope = scope_of(client, view, stack or "")
+        if stack and not scope:
+            raise Invalid("your images are for all stacks", hint="leave out --stack")
+        wanted = [view.find_node(one).id for one in nodes or ()]
+        send = partial(push_image, client)
+        if source is not None:
+            send = partial(push_from_node, client, view.find_node(source).id)
+        for name in names:
+            pushed = await send(name, stack=scope, nodes=wanted, wait_for_all=not detach)
+            print(pushed.digest, flush=True)
+
+    ask(options_of(ctx), work)
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List pushed and built images, and the services that use them.
+
+    Example: `meshswarm image ls --filter state=current`
+    """
+    from meshswarm.cli.images.rows import images
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.store.view import Table
+
+    async def make(_: "Client", view: "View") -> "Listing":
+        return images(view, now_ms())
+
+    tables = (Table.IMAGES, Table.NODES, Table.SERVICES, Table.REVISIONS, Table.JOBS, Table.RUNS)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+@app.command("rm")
+def rm(
+    ctx: typer.Context,
+    names: Annotated[
+        list[str], typer.Argument(metavar="IMAGE...", help="Names, or beginnings of digests.")
+    ],
+    stack: Annotated[
+        str | None, typer.Option(help="Remove the name that was pushed for this stack alone.")
+    ] = None,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Remove the name even if services run the image. They keep it until their next "
+            "deploy, which asks the registry again.",
+        ),
+    ] = False,
+) -> None:
+    """Remove images from the cluster. Nodes free their space within minutes.
+
+    An image that a service or job runs is refused. One that a rollback can need loses its name.
+
+    Example: `meshswarm image rm app:1`
+    """
+    from attrs import evolve
+
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.images.rows import removal
+    from meshswarm.cli.images.scope import scope_of
+    from meshswarm.store.view import Table
+
+    async def work(client: "Client") -> None:
+        view = await client.read(Table.IMAGES, Table.MEMBERS)
+        scope = scope_of(client, view, stack or "") or stack or ""
+        for command in dict.fromkeys(removal(view, name, scope) for name in names):
+            for name, effect in (await client.propose(evolve(command, force=force))).effects:
+                print(f"{name} {effect}")
+
+    ask(options_of(ctx), work)

@@ -1,0 +1,1 @@
+"""`meshswarm logs`, and the output of tasks for other commands."""

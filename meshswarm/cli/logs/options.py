@@ -1,0 +1,70 @@
+"""The options of commands that print logs."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.messages import now_ms
+
+if TYPE_CHECKING:
+    from meshswarm.cli.logs.stream import LogRequest
+
+LogFollow = Annotated[
+    bool, typer.Option("--follow", "-f", help="Keep printing new lines as they are written.")
+]
+LogTail = Annotated[
+    int | None,
+    typer.Option(
+        "--tail",
+        "-n",
+        min=0,
+        metavar="N",
+        help="Print only this number of lines from the end of each task's log.",
+    ),
+]
+LogSince = Annotated[
+    str | None,
+    typer.Option(
+        "--since",
+        metavar="TIME",
+        help="Print only lines after this time: 10m means ten minutes ago, and 2030-01-31T12:00Z "
+        "is a date.",
+    ),
+]
+LogUntil = Annotated[
+    str | None, typer.Option("--until", metavar="TIME", help="Print only lines before this time.")
+]
+LogTimestamps = Annotated[
+    bool,
+    typer.Option(
+        "--timestamps", "-t", help="Begin each line with the time at which it was written."
+    ),
+]
+
+
+def request_of(
+    targets: Sequence[str],
+    follow: bool,
+    tail: int | None,
+    since: str | None,
+    until: str | None,
+    timestamps: bool,
+) -> "LogRequest":
+    """Return the request that these options describe.
+
+    Raises a usage error if they do not fit together.
+    """
+    from meshswarm.cli.logs.stream import LogRequest
+    from meshswarm.cli.terminal.timestamps import instant_of
+
+    if follow and until is not None:
+        raise typer.BadParameter("does not go with --follow", param_hint="--until")
+    return LogRequest(
+        targets=targets,
+        follow=follow,
+        tail=tail,
+        since_ms=instant_of(since, now_ms(), "--since"),
+        until_ms=instant_of(until, now_ms(), "--until"),
+        timestamps=timestamps,
+    )

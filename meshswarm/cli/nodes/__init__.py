@@ -1,0 +1,1 @@
+"""`meshswarm node`, and the commands that set up a host or spread tasks over hosts."""

@@ -1,0 +1,278 @@
+"""`meshswarm node`: run the node of this host, and manage all nodes."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.nodes import members
+from meshswarm.cli.nodes.joining import join
+from meshswarm.cli.pools import providers
+from meshswarm.cli.pools.commands import autoscale
+from meshswarm.cli.tasks.ps import Every, show_tasks
+from meshswarm.cli.terminal.arguments import Node, Nodes, ThisNode
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import (
+    Format,
+    NoWait,
+    Output,
+    Seconds,
+    Stale,
+    Timeout,
+    options_of,
+)
+
+if TYPE_CHECKING:
+    from meshswarm.answers import Answer
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.model.task import Task
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True, help="Run a node; list, label, drain and pause the nodes.")
+
+DRAIN_WAIT_S = Seconds(900)
+"""The default time that `node drain` waits."""
+
+
+@app.command("start")
+def start(
+    config: ThisNode = None,
+    die_with: Annotated[
+        int | None,
+        typer.Option("--die-with", hidden=True, help="End when the process with this id ends."),
+    ] = None,
+) -> None:
+    """Run the node of this host.
+
+    The containers of its tasks keep running when the node stops.
+
+    Example: `meshswarm node start --config /etc/meshswarm/node.toml`
+    """
+    import gc
+    import os
+
+    gc.disable()  # objects made now live as long as the node, which enables it again
+    from meshswarm.cli.nodes.node_home import settings_file
+    from meshswarm.node import lifecycle as node
+    from meshswarm.settings import load_settings
+
+    if die_with is not None:
+        from meshswarm.cli.dev.processes import die_with_parent
+
+        die_with_parent(die_with)
+    raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
+
+
+app.command("join")(join)
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the nodes with their states, and show which one leads.
+
+    Example: `meshswarm node ls --filter label=disk=ssd -o json`
+    """
+    from meshswarm.cli.cluster import status_tables as cluster_status
+    from meshswarm.cli.terminal import rows
+    from meshswarm.store.view import Table
+
+    async def make(client: "Client", view: "View") -> "Listing":
+        answers = await client.statuses()
+        leader = cluster_status.leader_of(answers)
+        return rows.nodes(view, leader.id if leader else None, cluster_status.votes_of(answers))
+
+    tables = (Table.NODES, Table.NETWORKS, Table.TASKS)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+@app.command("ps")
+def ps(
+    ctx: typer.Context,
+    node: Node,
+    every: Every = None,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the tasks of a node; `--all` adds ended tasks.
+
+    Example: `meshswarm node ps n1 --filter state=running`
+    """
+
+    def choose(view: "View") -> "list[Task]":
+        return view.tasks_on(view.find_node(node).id)
+
+    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+
+
+@app.command("update")
+def update(
+    ctx: typer.Context,
+    node: Node,
+    label_add: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Set a label. Repeat the option for more."),
+    ] = None,
+    label_rm: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="Remove a label. Repeat the option for more."),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Change the labels of a node.
+
+    The placement constraints and preferences of services refer to these labels.
+
+    Example: `meshswarm node update n1 --label-add disk=ssd --label-rm old`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.services.update import spec_edits
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.store.commands import UpdateNode
+    from meshswarm.store.view import Table
+
+    options = options_of(ctx, output)
+    if not label_add and not label_rm:
+        raise typer.BadParameter("nothing to change", param_hint="--label-add, --label-rm")
+
+    async def change(client: "Client") -> str:
+        found = (await client.read(Table.NODES)).find_node(node)
+        labels = spec_edits.labelled(found.labels, label_add or (), label_rm or ())
+        if labels == dict(found.labels):
+            return "unchanged"
+        await client.propose(UpdateNode(node_id=found.id, labels=labels))
+        return "updated"
+
+    show(options, effects([(node, ask(options, change))]))
+
+
+@app.command("inspect")
+def inspect(
+    ctx: typer.Context,
+    node: Node,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """Print the details of a node.
+
+    Example: `meshswarm node inspect n1 -o json`
+    """
+    from meshswarm.cli.cluster import status_tables as cluster_status
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal import rows
+    from meshswarm.cli.terminal.output import show_document
+
+    options = options_of(ctx, output, stale=stale)
+    view, answers = ask(options, nodes_and_managers)
+    leader = cluster_status.leader_of(answers)
+    found = view.find_node(node)
+    leader_id, votes = leader.id if leader else None, cluster_status.votes_of(answers)
+    row = dict(rows.node_row(view, found, leader_id, votes))
+    live = [task for task in view.tasks_on(found.id) if task.is_live]
+    document = {
+        **row,
+        "description": rows.plain(found.description),
+        "incarnation": found.incarnation,
+        "running": [dict(rows.task_row(view, task)) for task in live],
+    }
+    show_document(options, document)
+
+
+@app.command("drain")
+def drain(
+    ctx: typer.Context,
+    nodes: Nodes,
+    deadline: Annotated[
+        str | None,
+        typer.Option(
+            "--deadline",
+            metavar="DURATION",
+            help="Stop the tasks that are still on the nodes after this time, such as 10m.",
+            show_default="tasks that no other node can take stay",
+        ),
+    ] = None,
+    detach: NoWait = False,
+    timeout: Timeout = DRAIN_WAIT_S,
+    output: Output = None,
+) -> None:
+    """Move all tasks off nodes, and wait until the nodes are empty.
+
+    The nodes stay empty until `meshswarm node activate`. For services with `order: start-first`,
+    the new task starts elsewhere before the old one stops. Other services move one task at a time,
+    or as many as `max_unavailable` allows. Global tasks stop last.
+
+    Example: `meshswarm node drain n2 --deadline 10m`
+    """
+    from meshswarm.cli.services.update import spec_edits
+    from meshswarm.compose.attributes import parse_text
+
+    limit_s = (
+        0.0 if deadline is None else spec_edits.parsed(parse_text.duration, deadline, "--deadline")
+    )
+    _set(ctx, nodes, "drain", limit_s, detach, timeout, output)
+
+
+@app.command("pause")
+def pause(ctx: typer.Context, nodes: Nodes, output: Output = None) -> None:
+    """Give nodes no new tasks, and keep the running ones.
+
+    Example: `meshswarm node pause n2`
+    """
+    _set(ctx, nodes, "pause", 0.0, True, 0.0, output)
+
+
+@app.command("activate")
+def activate(ctx: typer.Context, nodes: Nodes, output: Output = None) -> None:
+    """Let paused or drained nodes take new tasks again.
+
+    `meshswarm rebalance` moves some of the present tasks to them.
+
+    Example: `meshswarm node activate n2`
+    """
+    _set(ctx, nodes, "active", 0.0, True, 0.0, output)
+
+
+app.command("promote")(members.promote)
+app.command("demote")(members.demote)
+app.command("leave")(members.leave)
+app.command("rm")(members.remove)
+app.command("autoscale")(autoscale)
+app.add_typer(providers.app, name="provider")
+
+
+def _set(
+    ctx: typer.Context,
+    nodes: list[str],
+    word: str,
+    drain_s: float,
+    detach: bool,
+    timeout_s: float,
+    output: "Format | None",
+) -> None:
+    from meshswarm.cli.services.carry_out import set_availability
+    from meshswarm.model.node import Availability
+
+    options, wanted = options_of(ctx, output), Availability(word)
+    set_availability(options, nodes, wanted, drain_s=drain_s, detach=detach, timeout_s=timeout_s)
+
+
+async def nodes_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
+    """Return the nodes with their tasks, and the status of each manager, read at the same time."""
+    import asyncio
+
+    from meshswarm.store.view import Table
+
+    async with asyncio.TaskGroup() as group:
+        view = group.create_task(
+            client.read(Table.NODES, Table.NETWORKS, Table.TASKS), name="read nodes"
+        )
+        answers = group.create_task(client.statuses(), name="ask managers")
+    return view.result(), answers.result()

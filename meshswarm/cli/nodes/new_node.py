@@ -1,0 +1,183 @@
+"""Prepare a new node on this host: its name, places and address, and the files of a first node."""
+
+import shlex
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import typer
+from attrs import frozen
+
+from meshswarm.cli.terminal.messages import say
+
+if TYPE_CHECKING:
+    from meshswarm.cli.nodes.new_cluster import NewNode
+
+FIRST_TOKENS_S = 86_400.0
+"""How long the tokens of a new cluster are valid."""
+
+PORT_MAX = 65_535
+
+
+@frozen(kw_only=True)
+class Place:
+    """The names and places of a new node on this host."""
+
+    name: str
+    config: Path
+    data_dir: str | None
+    runtimes: tuple[str, ...]
+
+    @property
+    def key(self) -> Path:
+        """Return the path of the node's key file."""
+        return self.config.with_suffix(".key")
+
+    @property
+    def client(self) -> Path:
+        """Return the path of the client context that belongs to the first node of a cluster."""
+        return self.config.with_name("client.toml")
+
+    def node(self, address: str) -> "NewNode":
+        """Return the node whose files are to be written here."""
+        from meshswarm.cli.nodes.new_cluster import NewNode
+        from meshswarm.model.service import RuntimeKind
+
+        return NewNode(
+            name=self.name,
+            config=self.config,
+            key=self.key,
+            address=address,
+            data_dir=self.data_dir,
+            runtimes=tuple(RuntimeKind(kind) for kind in self.runtimes) or None,
+        )
+
+
+def place_of(
+    name: str | None, config: Path | None, data_dir: Path | None, runtimes: Sequence[str] | None
+) -> Place:
+    """Return the place of a new node, with this host's defaults."""
+    from meshswarm.cli.nodes import node_home
+    from meshswarm.model.service import RuntimeKind
+
+    kinds = [kind.value for kind in RuntimeKind]
+    for runtime in runtimes or ():
+        if runtime not in kinds:  # refused before a cluster lets this host in
+            known = " or ".join(f"`{kind}`" for kind in kinds)
+            raise typer.BadParameter(f"{runtime!r} is not {known}", param_hint="--runtime")
+    own = node_home.data_dir()
+    return Place(
+        name=name or socket.gethostname().partition(".")[0],
+        config=config or node_home.folder() / "node.toml",
+        data_dir=str(data_dir.absolute()) if data_dir is not None else own,
+        runtimes=tuple(runtimes or ()),
+    )
+
+
+def address_of(address: str | None, towards: Sequence[str] = (), *, must_be_free: bool) -> str:
+    """Return the new node's address with a port. Without an `address`, find the one that others
+    can reach.
+
+    `towards` are the addresses of the other nodes.
+
+    :raises Invalid: if this host has no such address.
+    :raises Conflict: if the port `must_be_free`, and another process listens on it.
+    """
+    from meshswarm.cli.nodes import node_home
+    from meshswarm.errors import Invalid
+
+    host = address or node_home.own_address(towards)
+    if host is None:
+        raise Invalid(
+            "this host's address is not clear: it has no default route",
+            hint="name it with --address HOST[:PORT]",
+        )
+    complete = _with_port(host, node_home.PORT)
+    if must_be_free:
+        _refuse_taken_port(complete)
+    return complete
+
+
+def _with_port(host: str, port: int) -> str:
+    """Return the address with this port, unless it names one. An IPv6 address gets brackets."""
+    has_port = host.rpartition(":")[2].isdigit() and not host.endswith("]") and host.count(":") == 1
+    if has_port or "]:" in host:
+        return host
+    bare = host.strip("[]")
+    return f"[{bare}]:{port}" if ":" in bare else f"{bare}:{port}"
+
+
+def _refuse_taken_port(address: str) -> None:
+    """Raise `Conflict` if another process listens on the port of this new node's address."""
+    import errno
+
+    from meshswarm.cli.nodes.new_cluster import listen_address
+    from meshswarm.errors import Conflict
+
+    host, _, port = listen_address(address).rpartition(":")
+    if not port.isdigit() or int(port) > PORT_MAX:
+        return  # the address is checked together with the other settings
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    try:
+        socket.create_server((host.strip("[]*"), int(port)), family=family).close()
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            raise Conflict(
+                f"TCP port {port} of this host is taken by another process",
+                hint=f"`ss -ltnp 'sport = :{port}'` shows which one; --address HOST:PORT chooses "
+                "another port",
+            ) from error
+
+
+def write_first(place: Place, address: str, cluster: str) -> list[Path]:
+    """Write the settings and keys of a new cluster's first node and client. Returns the files.
+
+    :raises Conflict: if one of them exists.
+    """
+    from attrs import evolve
+
+    from meshswarm.cli.nodes.new_cluster import write_cluster
+
+    first = evolve(place.node(address), expects_data=True)
+    key = place.client.with_suffix(".key")
+    return write_cluster([first], name=cluster, client=place.client, client_key=key)
+
+
+def _tell_context(client: Path) -> None:
+    """Say how to use a client context that commands do not find by themselves."""
+    from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, user_context
+
+    file = client.absolute()
+    if file not in (user_context().absolute(), SYSTEM_CONTEXT):
+        say("")
+        say("To let commands on this host use the cluster:")
+        say(f"  meshswarm context use {shlex.quote(str(file))}")
+
+
+def add_first_tokens(place: Place, address: str, cluster: str) -> None:
+    """Keep tokens for the first start of a new cluster's first node, and print how to use them."""
+    from meshswarm.cluster.members.first_tokens import save
+    from meshswarm.cluster.members.join_token import JoinToken
+    from meshswarm.mesh import keys
+    from meshswarm.mesh.peers import Peer, PeerRole
+    from meshswarm.model.node import NodeRole
+    from meshswarm.settings import load_settings
+
+    public_key = keys.load(place.key).public
+    own = Peer(name=place.name, role=PeerRole.MANAGER, public_key=public_key, address=address)
+    tokens = {role: JoinToken.new([own]) for role in NodeRole}
+    save(
+        load_settings(place.config, {}).node.data_dir,
+        [token.command(role, lifetime_s=FIRST_TOKENS_S) for role, token in tokens.items()],
+    )
+    say(f"{place.name} is the first node of the cluster {cluster}, at {address}.")
+    say("")
+    say("To add a manager (three survive the loss of one), run on its host:")
+    # The node may run on in this process, so a pipe or file would not get the lines unflushed.
+    print(f"  meshswarm node join {tokens[NodeRole.MANAGER].line()}", flush=True)
+    say("To add a worker:")
+    print(f"  meshswarm node join {tokens[NodeRole.WORKER].line()}", flush=True)
+    say("")
+    say("Both lines are secrets, valid for a day. `meshswarm cluster token create` prints others.")
+    _tell_context(place.client)

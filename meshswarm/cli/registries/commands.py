@@ -1,0 +1,134 @@
+"""`meshswarm registry login|logout|ls`: manage the logins with which nodes pull images."""
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import Output, Stale, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.model.registry import Credentials
+    from meshswarm.store.outcome import Outcome
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True)
+
+Host = Annotated[
+    str,
+    typer.Argument(
+        metavar="HOST", help="The registry as images name it; docker.io for Docker Hub."
+    ),
+]
+
+
+@app.callback()
+def registry() -> None:
+    """Manage the logins with which nodes pull private images."""
+
+
+@app.command("login")
+def login(
+    ctx: typer.Context,
+    host: Host,
+    username: Annotated[
+        str | None,
+        typer.Option("--username", "-u", metavar="NAME", help="The user's name at the registry."),
+    ] = None,
+    password_stdin: Annotated[
+        bool,
+        typer.Option("--password-stdin", help="Read the password or token from standard input."),
+    ] = False,
+    no_check: Annotated[
+        bool, typer.Option("--no-check", help="Store the login without asking the registry.")
+    ] = False,
+    output: Output = None,
+) -> None:
+    """Store or renew the cluster's login for a registry.
+
+    The registry must accept the login. It is encrypted like a secret, and no task is replaced.
+
+    Example: `meshswarm registry login ghcr.io --username ada`
+    """
+    from meshswarm.actions.registries.logins import check_login, store_login
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.model.registry import host_of
+
+    options, host = options_of(ctx, output), host_of(host)
+    credentials = _credentials(username, password_stdin)
+
+    async def put(client: "Client") -> "Outcome":
+        if not no_check:
+            await check_login(client, host, credentials)
+        return await store_login(client, host, credentials)
+
+    show(options, effects(ask(options, put).effects))
+
+
+def _credentials(username: str | None, password_stdin: bool) -> "Credentials":
+    from meshswarm.model.registry import Credentials
+    from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
+
+    if password_stdin:
+        if not username:
+            raise typer.BadParameter("--password-stdin needs --username")
+        try:
+            password = sys.stdin.buffer.read(2 * MAX_LOGIN_BYTES).decode().rstrip("\r\n")
+        except UnicodeDecodeError:
+            raise typer.BadParameter("the password is not UTF-8 text") from None
+    elif sys.stdin.isatty():
+        username = username or str(typer.prompt("Username", err=True))
+        password = typer.prompt("Password", hide_input=True, err=True)
+    else:
+        raise typer.BadParameter("without a terminal, give --username and --password-stdin")
+    if not password:
+        raise typer.BadParameter("the password is empty")
+    if ":" in username or not username.isprintable():
+        raise typer.BadParameter("a user's name has no colon and no control character")
+    return Credentials(username=username, password=password)
+
+
+@app.command("logout")
+def logout(ctx: typer.Context, host: Host, output: Output = None) -> None:
+    """Remove the cluster's login for a registry.
+
+    Running tasks are not touched.
+
+    Example: `meshswarm registry logout ghcr.io`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.model.registry import host_of
+    from meshswarm.store.topics.registries import RemoveRegistryLogin
+
+    options, command = options_of(ctx, output), RemoveRegistryLogin(host=host_of(host))
+    show(options, effects(ask(options, lambda client: client.propose(command)).effects))
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the registries for which the cluster has a login.
+
+    Example: `meshswarm registry ls`
+    """
+    from meshswarm.cli.registries.rows import logins
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.store.view import Table
+
+    async def make(_: "Client", view: "View") -> "Listing":
+        return logins(view, now_ms())
+
+    tables = (Table.REGISTRY_LOGINS,)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)

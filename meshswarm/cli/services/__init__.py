@@ -1,0 +1,1 @@
+"""`meshswarm service` and `meshswarm why`."""

@@ -1,0 +1,199 @@
+"""`meshswarm service`: list, change, scale and remove services, and show their logs."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.autoscale.command import autoscale
+from meshswarm.cli.events import commands as events
+from meshswarm.cli.logs.options import (
+    LogFollow,
+    LogSince,
+    LogTail,
+    LogTimestamps,
+    LogUntil,
+    request_of,
+)
+from meshswarm.cli.services.update import update_command
+from meshswarm.cli.tasks.ps import Every, show_tasks
+from meshswarm.cli.terminal.arguments import Service, Services
+from meshswarm.cli.terminal.complete import complete_service, complete_task
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+from meshswarm.cli.terminal.pair_arguments import split_count
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.model.task import Task
+    from meshswarm.store.commands import Command
+    from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True, help="List, update, scale and remove services.")
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the services and the number of their running replicas.
+
+    Example: `meshswarm service ls --filter stack=shop -o json`
+    """
+    from meshswarm.cli.terminal import rows
+    from meshswarm.store.view import Table
+
+    async def make(_: "Client", view: "View") -> "Listing":
+        return rows.services(view)
+
+    tables = (Table.NODES, Table.SERVICES, Table.TASKS, Table.ROLLOUTS, Table.RUNS)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+@app.command("ps")
+def ps(
+    ctx: typer.Context,
+    service: Service,
+    every: Every = None,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the tasks of a service; `--all` adds ended tasks.
+
+    Example: `meshswarm service ps shop_web --filter state=failed -o wide`
+    """
+
+    def choose(view: "View") -> "list[Task]":
+        return view.tasks_of(view.find_service(service).id)
+
+    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+
+
+@app.command("inspect")
+def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None:
+    """Print the details of a service.
+
+    Example: `meshswarm service inspect shop_web -o json`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal import rows
+    from meshswarm.cli.terminal.output import show_document
+    from meshswarm.cli.terminal.progress import TABLES
+
+    options = options_of(ctx, output)
+    view = ask(options, lambda client: client.read(*TABLES))
+    found = view.find_service(service)
+    show_document(options, rows.service_document(view, found))
+
+
+@app.command("logs")
+def logs(
+    ctx: typer.Context,
+    targets: Annotated[
+        list[str],
+        typer.Argument(
+            help="The names of services, SERVICE.SLOT, or the ids of tasks.",
+            metavar="SERVICE|TASK...",
+            autocompletion=complete_task,
+        ),
+    ],
+    follow: LogFollow = False,
+    tail: LogTail = None,
+    since: LogSince = None,
+    until: LogUntil = None,
+    timestamps: LogTimestamps = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """Print the output of tasks on all nodes, in the order of time.
+
+    If the log of a task cannot be read, a warning on stderr says why, and the others are printed.
+
+    Example: `meshswarm service logs shop_web -f --tail 20 --since 10m`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.logs.stream import print_logs
+
+    options = options_of(ctx, output, stale=stale)
+    request = request_of(targets, follow, tail, since, until, timestamps)
+    ask(options, lambda client: print_logs(client, options, request))
+
+
+app.command("events")(events.service_events)
+
+
+@app.command("scale")
+def scale(
+    ctx: typer.Context,
+    counts: Annotated[
+        list[str],
+        typer.Argument(
+            help="The full names of services, each with its new number of replicas.",
+            metavar="SERVICE=N...",
+            autocompletion=complete_service,
+        ),
+    ],
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Change the number of replicas, and wait until they run.
+
+    Example: `meshswarm service scale shop_web=5 shop_api=2`
+    """
+    wanted = [split_count(text, "SERVICE=N", "SERVICE=N") for text in counts]
+    from meshswarm.cli.services.carry_out import carry_out
+    from meshswarm.cli.services.wait_state import Goal
+
+    commands = [_scale(name, replicas) for name, replicas in wanted]
+    goal = Goal(any_revision=True)
+    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout, goal=goal)
+
+
+def _scale(name: str, replicas: int) -> "Callable[[View], Command]":
+    from meshswarm.store.commands import ScaleService
+
+    return lambda view: ScaleService(service_id=view.find_service(name).id, replicas=replicas)
+
+
+for command in (
+    autoscale,
+    update_command.update,
+    update_command.rollback,
+    update_command.pause,
+    update_command.resume,
+    update_command.restart,
+):
+    app.command(command.__name__)(command)
+
+
+@app.command("rm")
+def rm(
+    ctx: typer.Context,
+    services: Services,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Remove services, and wait until their tasks are gone.
+
+    Example: `meshswarm service rm shop_web`
+    """
+    from meshswarm.cli.services.carry_out import carry_out
+
+    commands = [_remove(name) for name in services]
+    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout)
+
+
+def _remove(name: str) -> "Callable[[View], Command]":
+    from meshswarm.store.commands import RemoveService
+
+    return lambda view: RemoveService(service_id=view.find_service(name).id)

@@ -1,0 +1,150 @@
+"""`meshswarm why`: explain each slot that is missing or unhealthy, and the state of jobs."""
+
+from collections.abc import Iterator
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, cast
+
+import typer
+
+from meshswarm.cli.terminal.arguments import ServiceOrJob
+from meshswarm.cli.terminal.messages import age, now_ms
+from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+    from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
+    from meshswarm.control.explain.why_job import JobReport
+    from meshswarm.ids import TaskId
+    from meshswarm.model.service import Service
+    from meshswarm.store.view import View
+
+    LastLines = dict[TaskId, list[str]]
+
+MAX_READ = 3
+"""The number of slots whose last lines are read."""
+
+MAX_TOLD = 50
+"""The number of slots that are described. The others are counted."""
+
+
+def why(
+    ctx: typer.Context,
+    service: ServiceOrJob,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """Explain why a service does not run as it should.
+
+    The command also says which tasks get traffic, and why others do not.
+
+    For a job, the command shows the next scheduled time, which scheduled runs were skipped and why,
+    and the state of the last run. A single run is named `JOB-NUMBER`.
+
+    Example: `meshswarm why shop_web`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show_document
+    from meshswarm.cli.terminal.rows import plain
+    from meshswarm.control.explain.why import why as explain
+    from meshswarm.control.explain.why_job import why_job
+
+    options = options_of(ctx, output, stale=stale)
+    moment, is_read = now_ms(), options.format in (Format.TABLE, Format.WIDE)
+
+    async def look(
+        client: "Client",
+    ) -> "tuple[View, JobReport | None, WhyReport | None, LastLines]":
+        view = await client.read()
+        job = view.job_named(service)
+        if job is not None and view.service_named(service) is None:
+            of_job = why_job(view, job, moment)
+            report = of_job.run
+        else:
+            of_job, report = None, explain(view, view.find_service(service), moment)
+        return view, of_job, report, await _crashes(client, report) if report and is_read else {}
+
+    view, of_job, report, written = ask(options, look)
+    traffic = {} if of_job else traffic_document(view, view.find_service(service))
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, cast("dict[str, object]", plain(of_job or report)) | traffic)
+        return
+    lines = [] if of_job is None or options.format is Format.NAME else [*of_job.summary]
+    if report is not None:
+        is_short = options.format is Format.NAME
+        slots = (_name(report, slot) for slot in report.slots)
+        lines += slots if is_short else in_lines(report, moment, written)
+    if is_read and traffic.get("traffic"):
+        lines += ["", *traffic["traffic"]]
+    if lines:
+        print("\n".join(lines))
+
+
+def traffic_document(view: "View", service: "Service") -> dict[str, Any]:
+    """Return where the service's traffic goes, in sentences and for each task."""
+    from meshswarm.cli.networks.network_warnings import service_warnings
+    from meshswarm.cli.terminal.rows import plain
+    from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
+
+    return {
+        "traffic": [*traffic_sentences(view, service), *service_warnings(view, service)[:MAX_TOLD]],
+        "endpoints": plain(endpoint_reports(view, service.id)),
+    }
+
+
+async def _crashes(client: "Client", report: "WhyReport") -> "LastLines":
+    """Return, for the first few slots, the last lines of the task that failed last."""
+    from meshswarm.cli.services.crash_output import last_lines
+    from meshswarm.model.task import TaskState
+
+    found: LastLines = {}
+    for slot in report.slots:
+        if slot.exits and slot.exits[0].state is TaskState.FAILED and len(found) < MAX_READ:
+            name, end = _name(report, slot), slot.exits[0]
+            found[end.task_id] = await last_lines(client, end.task_id, name, end.message)
+    return found
+
+
+def in_lines(report: "WhyReport", moment_ms: int, written: "LastLines") -> Iterator[str]:
+    """Yield the report as people read it."""
+    yield from report.summary
+    for slot in report.slots[:MAX_TOLD]:
+        state = "missing" if slot.state is None else slot.state.label
+        where = "" if slot.node is None else f" on {slot.node}"
+        since = "" if not slot.since_ms else f" for {age(slot.since_ms, moment_ms)}"
+        yield ""
+        said = f": {slot.message}" if slot.message else ""
+        yield f"{_name(report, slot)} {state}{where}{since}{said}"
+        for node, reasons in slot.refusals.items():
+            yield f"  {node} {', and '.join(reasons) or 'could take it'}"
+        yield from _history(slot, moment_ms, written)
+    more = len(report.slots) - MAX_TOLD
+    if more > 0:
+        yield ""
+        yield f"{more} more are not well; all of them: meshswarm why {report.service} -o json"
+
+
+def _history(slot: "SlotReport", moment_ms: int, written: "LastLines") -> Iterator[str]:
+    """Yield a line for each ended task of the slot.
+
+    Consecutive tasks that ended in the same way share a line, which counts them.
+    """
+    alike = groupby(slot.exits, key=lambda end: (end.state, end.exit_code, end.message))
+    for number, (_, group) in enumerate(alike):
+        ends = list(group)
+        times = len(ends) if number else max(len(ends), slot.failures)
+        yield f"  {_ended(ends[0], times, moment_ms)}"
+        yield from (f"    | {line}" for line in written.get(ends[0].task_id, ()))
+
+
+def _name(report: "WhyReport", slot: "SlotReport") -> str:
+    return f"{report.service}.{slot.slot or slot.node}"
+
+
+def _ended(end: "Exit", times: int, moment_ms: int) -> str:
+    said = end.message or end.reason.value
+    is_told = end.exit_code is None or f"exit code {end.exit_code}" in said
+    code = "" if is_told else f" with exit code {end.exit_code}"
+    where = "" if end.node is None else f" on {end.node}"
+    when = f"{age(end.at_ms, moment_ms)} ago"
+    often = f" {times} times, last" if times > 1 else ""
+    return f"before: {end.state.label}{often}{where} {when}{code}: {said}"

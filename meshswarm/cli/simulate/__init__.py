@@ -1,0 +1,1 @@
+"""`meshswarm simulate`."""

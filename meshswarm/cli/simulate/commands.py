@@ -1,0 +1,355 @@
+"""`meshswarm simulate`: predict the effect of a failure or change, in a model of the cluster."""
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from attrs import evolve
+
+from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.pair_arguments import split_count
+
+if TYPE_CHECKING:
+    from meshswarm.answers import Answer
+    from meshswarm.client import Client
+    from meshswarm.compose.load import Loaded
+    from meshswarm.control.nodes.liveness import LivenessPolicy
+    from meshswarm.forecast.forecast import Managers, Question
+    from meshswarm.forecast.imported_cluster import Assumptions
+    from meshswarm.forecast.load_forecast import Load, LoadChange
+    from meshswarm.store.commands import Command
+    from meshswarm.store.view import View
+
+Nodes = list[str] | None
+
+KilledNodes = Annotated[
+    Nodes,
+    typer.Option(
+        metavar="NODE",
+        help="Kill this node. Repeat the option for more.",
+        autocompletion=complete_node,
+    ),
+]
+DrainedNodes = Annotated[
+    Nodes,
+    typer.Option(
+        metavar="NODE",
+        help="Drain this node. Repeat the option for more.",
+        autocompletion=complete_node,
+    ),
+]
+Scales = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="SERVICE=N", help="Scale a service to N replicas. Repeat the option for more."
+    ),
+]
+Loads = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE|xN",
+        help="Let autoscaled services follow N times their present load, or the file's loads.",
+    ),
+]
+StartTime = Annotated[
+    str,
+    typer.Option(
+        metavar="DURATION",
+        help="Assume that a task starts in this time, with its image already on the node.",
+    ),
+]
+HealthyTime = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Assume that a started task becomes healthy after this time.",
+        show_default="at its first health check",
+    ),
+]
+NodeStartTime = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Assume that a new node of a pool is ready after this time.",
+        show_default="as the pool's last nodes, or 1m",
+    ),
+]
+
+
+def simulate(
+    ctx: typer.Context,
+    more: Annotated[
+        Nodes,
+        typer.Argument(
+            help="Further nodes to kill.", metavar="[NODE...]", autocompletion=complete_node
+        ),
+    ] = None,
+    kill: KilledNodes = None,
+    drain: DrainedNodes = None,
+    deploy: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Deploy this Compose file.")
+    ] = None,
+    name: Annotated[
+        str | None,
+        typer.Option(
+            "--name", "-n", metavar="NAME", help="The name of the stack that `--deploy` makes."
+        ),
+    ] = None,
+    scale: Scales = None,
+    load: Loads = None,
+    span: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="Look ahead for this time.")
+    ] = "10m",
+    start: StartTime = "1s",
+    healthy: HealthyTime = None,
+    node_start: NodeStartTime = None,
+    output: Output = None,
+) -> None:
+    """Predict what a lost node, a change or more load leads to.
+
+    The command runs the managers' controllers on a copy of the cluster's state, on this host.
+    Nothing in the cluster changes, and no provider of a pool is called. All the named events happen
+    at the same time.
+
+    Example: `meshswarm simulate --kill n2 --for 10m`
+    """
+    from meshswarm.cli.autoscale.load_file import load_changes
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.stacks.deploy import load_stack
+    from meshswarm.forecast.pool_forecast import assumed_providers
+
+    options = options_of(ctx, output)
+    if more and not kill:
+        raise typer.BadParameter(
+            "use --kill NODE for the first node that is lost", param_hint="NODE"
+        )
+    if not (kill or drain or scale or deploy or load):
+        what = (
+            "say what happens: --kill NODE, --drain NODE, --scale SERVICE=N, --load FILE|xN "
+            "or --deploy FILE"
+        )
+        raise typer.BadParameter(what, param_hint="simulate")
+    span_ms, assumed = _ms(span, "--for", least=1), _assumed(start, healthy)
+    node_ms = None if node_start is None else _ms(node_start, "--node-start")
+    scales = [split_count(text, "SERVICE=N", "--scale") for text in scale or ()]
+    stack = load_stack(deploy, name) if deploy else None
+    changes = load_changes(load) if load else ()
+    view, answers = ask(options, state_and_managers)
+    killed = [*(kill or ()), *(more or ())]
+    question = question_of(
+        view, answers, kill=killed, drain=drain or (), stack=stack, scales=scales
+    )
+    if changes:
+        question = evolve(question, load=_load(options, view, question, changes))
+    providers = assumed_providers(view, node_ms)
+    _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed, providers=providers))
+
+
+def _load(
+    options: Options, view: "View", question: "Question", changes: "tuple[LoadChange, ...]"
+) -> "Load":
+    """Return the load with the leader's present measures, after saying what it lacks."""
+    from meshswarm.cli.autoscale.load_file import assumptions, check_services
+    from meshswarm.cli.autoscale.status import verdicts_of
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.forecast.load_forecast import Load
+    from meshswarm.store.apply import apply_command
+
+    ids = [service.id for service in view.services.values() if service.spec.autoscale]
+    for command in question.commands:  # a deploy may add autoscaled services
+        applied = apply_command(view, command)
+        if applied.outcome.error is not None:
+            raise applied.outcome.error
+        view = applied.view
+    check_services(changes, view)
+    load = Load(changes=changes, present=ask(options, lambda client: verdicts_of(client, ids)))
+    _say(options, assumptions(load, view))
+    return load
+
+
+def _say(options: Options, sentences: Iterable[str]) -> None:
+    from meshswarm.cli.simulate.output import folded
+    from meshswarm.cli.terminal.messages import say
+    from meshswarm.cli.terminal.output import WHOLE, terminal_width
+
+    for sentence in sentences:
+        say(folded(sentence, terminal_width(options) or WHOLE))
+
+
+async def _sees_pools(client: "Client") -> bool:
+    from meshswarm.errors import Denied
+    from meshswarm.store.view import Table
+
+    try:
+        await client.read(Table.NODE_POOLS)
+    except Denied:
+        return False
+    return True
+
+
+def question_of(
+    view: "View",
+    answers: "Sequence[Answer]",
+    *,
+    kill: Sequence[str] = (),
+    drain: Sequence[str] = (),
+    stack: "Loaded | None" = None,
+    scales: Sequence[tuple[str, int]] = (),
+) -> "Question":
+    """Return the question for these events, with the default span and assumptions."""
+    from meshswarm.forecast.forecast import Question
+
+    return Question(
+        commands=_commands(view, stack, scales, drain),
+        killed=tuple(dict.fromkeys(view.find_node(one).id for one in kill)),
+        managers=_managers(view, answers),
+        policy=_policy(answers),
+    )
+
+
+async def state_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
+    """Return the whole state, and the status of each manager, read at the same time."""
+    import asyncio
+
+    async with asyncio.TaskGroup() as group:
+        view = group.create_task(client.read(), name="read everything")
+        answers = group.create_task(client.statuses(), name="ask managers")
+    return view.result(), answers.result()
+
+
+def _show(options: Options, view: "View", question: "Question") -> None:
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.simulate import output as simulate_output
+    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.cli.terminal.output import WHOLE, show, show_document, terminal_width
+    from meshswarm.forecast.forecast import forecast
+
+    found = forecast(view, question, now_ms())
+    lacks_room = any(down.refusals for one in found.services for down in one.down)
+    if lacks_room and not view.node_pools and not ask(options, _sees_pools):
+        _say(options, ["warning: only admins see pools, so this forecast adds no nodes"])
+    match options.format:
+        case Format.JSON | Format.YAML:
+            show_document(options, simulate_output.document(view, question, found))
+        case Format.NAME:
+            for one in found.services:
+                for down in one.down:
+                    print(down.slot)
+        case _:
+            width = terminal_width(options) or WHOLE
+            _say(options, simulate_output.preamble(view, question))
+            for line in simulate_output.timeline(found, width):
+                print(line)
+            show(options, simulate_output.services(found))
+            if found.pools:
+                print()
+                show(options, simulate_output.pools(found))
+            for line in simulate_output.what_stays_down(found):
+                print(simulate_output.folded(line, width))
+
+
+# --- the question -------------------------------------------------------------------------------
+
+
+def _commands(
+    view: "View", stack: "Loaded | None", scales: Sequence[tuple[str, int]], drain: Sequence[str]
+) -> "tuple[Command, ...]":
+    """Return the commands for the options, in the order of the options."""
+    from meshswarm.actions.registries.pins import with_known_digests
+    from meshswarm.cli.stacks.changes import with_kept_replicas
+    from meshswarm.model.node import Availability
+    from meshswarm.store.commands import PutStack, ScaleService, UpdateNode
+
+    return (
+        *(
+            []
+            if stack is None
+            else [
+                *_files(view, stack),
+                PutStack(spec=with_known_digests(view, with_kept_replicas(view, stack))),
+            ]
+        ),
+        *(
+            ScaleService(service_id=view.find_service(service).id, replicas=replicas)
+            for service, replicas in scales
+        ),
+        *(
+            UpdateNode(node_id=view.find_node(node).id, availability=Availability.DRAIN)
+            for node in drain
+        ),
+    )
+
+
+def _files(view: "View", stack: "Loaded") -> "list[Command]":
+    """Return the commands that store the files of the stack.
+
+    Nothing is encrypted for a simulation.
+    """
+    import hashlib
+
+    from meshswarm.model.file import FileKind
+    from meshswarm.store.commands import PutConfig, PutSecret, PutSecretsKey
+
+    found: list[Command] = []
+    key_id = next(iter(view.secrets_keys), "simulated")
+    if not view.secrets_keys and stack.spec.secrets:
+        found.append(PutSecretsKey(key_id=key_id, sealed_for={}))
+    for file in stack.files:
+        if file.kind is FileKind.CONFIG:
+            found.append(PutConfig(name=file.name, data=file.data))
+        elif file.name not in view.secrets:  # only managers can tell whether a present one differs
+            digest = hashlib.blake2b(file.name.encode(), digest_size=16).digest()
+            found.append(PutSecret(name=file.name, sealed=b"", digest=digest, key_id=key_id))
+    return found
+
+
+def _managers(view: "View", answers: "Sequence[Answer]") -> "Managers":
+    """Return the voters by the roles of nodes, and the leader that the managers report."""
+    from meshswarm.cli.cluster.status_tables import leader_of
+    from meshswarm.forecast.forecast import Managers
+    from meshswarm.model.node import NodeRole
+
+    leader = leader_of(answers)
+    told = [answer.status for answer in answers if answer.status]
+    timeouts = [status.election_timeout_ms for status in told]
+    return Managers(
+        voters=frozenset(n.id for n in view.nodes.values() if n.role is NodeRole.MANAGER),
+        leader=leader.id if leader else next((status.leader_id for status in told), None),
+        election_ms=2 * max(timeouts, default=1_000),
+    )
+
+
+def _policy(answers: "Sequence[Answer]") -> "LivenessPolicy":
+    """Return the leader's settings for silent nodes, or any manager's if there is no leader."""
+    from attrs import fields
+
+    from meshswarm.cli.cluster.status_tables import leader_of
+    from meshswarm.control.nodes.liveness import LivenessPolicy
+
+    told = [answer.status for answer in answers if answer.status]
+    first = leader_of(answers) or next(iter(told), None)
+    known = {field.name for field in fields(LivenessPolicy)}
+    settings = first.liveness if first else {}
+    return LivenessPolicy(**{name: value for name, value in settings.items() if name in known})
+
+
+def _assumed(start: str, healthy: str | None) -> "Assumptions":
+    from meshswarm.forecast.imported_cluster import Assumptions
+
+    healthy_ms = None if healthy is None else _ms(healthy, "--healthy")
+    return Assumptions(start_ms=_ms(start, "--start"), healthy_ms=healthy_ms)
+
+
+def _ms(text: str, option: str, *, least: int = 0) -> int:
+    from meshswarm.compose.attributes.parse_text import duration
+    from meshswarm.compose.diagnostics import Unfit
+
+    try:
+        ms = round(1_000 * duration(text))
+    except Unfit as error:
+        raise typer.BadParameter(str(error), param_hint=option) from error
+    if ms < least:
+        raise typer.BadParameter(f"{text!r} is too short", param_hint=option)
+    return ms

@@ -1,0 +1,1 @@
+"""`meshswarm deploy`, `plan`, `stack` and `compose`."""

@@ -1,0 +1,142 @@
+"""`meshswarm stack`: list and remove stacks, and show their tasks and logs."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import typer
+
+from meshswarm.cli.logs.options import (
+    LogFollow,
+    LogSince,
+    LogTail,
+    LogTimestamps,
+    LogUntil,
+    request_of,
+)
+from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
+from meshswarm.cli.terminal.arguments import Stack, Stacks
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+
+if TYPE_CHECKING:
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.model.task import Task
+    from meshswarm.store.commands import Command
+    from meshswarm.store.view import View
+
+app = typer.Typer(
+    no_args_is_help=True, help="List and remove stacks, and show their tasks and logs."
+)
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the stacks and the number of their running tasks.
+
+    Example: `meshswarm stack ls -o json`
+    """
+    from meshswarm.cli.terminal import rows
+    from meshswarm.store.view import Table
+
+    async def make(_: "Client", view: "View") -> "Listing":
+        return rows.stacks(view)
+
+    tables = (
+        Table.NODES,
+        Table.STACKS,
+        Table.SERVICES,
+        Table.TASKS,
+        Table.RUNS,
+        Table.ROLLOUTS,
+    )
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+@app.command("ps")
+def ps(
+    ctx: typer.Context,
+    stack: Stack,
+    every: Every = None,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the tasks of a stack; `--all` adds ended tasks.
+
+    Example: `meshswarm stack ps shop --filter node=n1 -o wide`
+    """
+
+    def choose(view: "View") -> "list[Task]":
+        return tasks_of_stack(view, stack)
+
+    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+
+
+@app.command("logs")
+def logs(
+    ctx: typer.Context,
+    stack: Stack,
+    follow: LogFollow = False,
+    tail: LogTail = None,
+    since: LogSince = None,
+    until: LogUntil = None,
+    timestamps: LogTimestamps = False,
+    output: Output = None,
+) -> None:
+    """Print the output of a stack's tasks, in the order of time.
+
+    Example: `meshswarm stack logs shop --since 5m`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.logs.stream import print_logs
+    from meshswarm.errors import NotFound
+    from meshswarm.store.view import Table
+
+    options = options_of(ctx, output)
+
+    async def run(client: "Client") -> None:
+        view = await client.read(Table.STACKS, Table.SERVICES)
+        if stack not in view.stacks:
+            raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+        names = [service.spec.name for service in view.services_of(stack)]
+        request = request_of(names, follow, tail, since, until, timestamps)
+        await print_logs(client, options, request)
+
+    ask(options, run)
+
+
+@app.command("rm")
+def rm(
+    ctx: typer.Context,
+    stacks: Stacks,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Remove stacks with all their services.
+
+    The command waits until the tasks are gone.
+
+    Example: `meshswarm stack rm shop`
+    """
+    from meshswarm.cli.services.carry_out import carry_out
+
+    commands = [partial(_remove, name) for name in stacks]
+    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout)
+    for name in stacks:
+        say(f"stack {name} removed")
+
+
+def _remove(name: str, _: "View") -> "Command":
+    from meshswarm.store.commands import RemoveStack
+
+    return RemoveStack(name=name)

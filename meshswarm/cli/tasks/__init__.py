@@ -1,0 +1,1 @@
+"""`meshswarm ps`, `top`, `exec` and `cp`."""

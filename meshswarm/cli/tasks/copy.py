@@ -1,0 +1,176 @@
+"""`meshswarm cp`: copy files to and from a task, as a tar archive that is never whole in memory."""
+
+import shlex
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from attrs import frozen
+
+from meshswarm.cli.terminal.complete import complete_task
+from meshswarm.cli.terminal.messages import count as counted
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import options_of
+from meshswarm.errors import Invalid
+
+if TYPE_CHECKING:
+    from meshswarm.calls.remote_pipe import RemotePipe
+    from meshswarm.client import Client
+    from meshswarm.model.task import Task
+    from meshswarm.store.view import View
+
+
+@frozen
+class Place:
+    """A path on this host or in a task."""
+
+    path: str
+    target: str | None = None
+    """The name of the task, or None for this host."""
+
+
+def parse(text: str) -> Place:
+    """Parse `TASK:PATH`, or a path of this host. Write `./` before a local path with a colon."""
+    target, colon, path = text.partition(":")
+    if not colon or "/" in target or target in ("", "."):
+        return Place(text)
+    return Place(path or ".", target)
+
+
+def landing(path: str, what_is_there: str, name: str) -> tuple[str, str]:
+    """Return the directory and name under which `name` is written to `path`, like `cp` does.
+
+    An existing directory gets the file inside it. Otherwise `path` is the new name, and its parent
+    must exist.
+    """
+    if what_is_there == "directory" or path.endswith("/"):
+        return path, name
+    pure = PurePosixPath(path)
+    return str(pure.parent), pure.name
+
+
+def _no_stream(place: Place, *, is_out: bool) -> Invalid:
+    """Return the error for `-`, which `docker cp` uses for a tar stream. `./-` is a file."""
+    tar, path = ("-- tar -cf -" if is_out else "-- tar -xf - -C"), shlex.quote(place.path)
+    flag = "" if is_out else "-i "
+    return Invalid(
+        "cp copies files, and neither reads nor writes a tar stream (`-`)",
+        hint=f"meshswarm exec {flag}{place.target} {tar} {path}",
+    )
+
+
+def cp(
+    ctx: typer.Context,
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="[TASK:]FROM",
+            help="The file or directory to copy.",
+            autocompletion=complete_task,
+        ),
+    ],
+    destination: Annotated[
+        str,
+        typer.Argument(
+            metavar="[TASK:]TO",
+            help="The place to copy to. Either FROM or TO begins with a task.",
+            autocompletion=complete_task,
+        ),
+    ],
+) -> None:
+    """Copy files or directories to or from a running task.
+
+    TASK is the id of a task, SERVICE.SLOT or SERVICE. For a plain process, paths are those of its
+    host, and files are read and written as the user of the process. Copies do not keep the owner.
+
+    Example: `meshswarm cp shop_web.1:/etc/nginx ./nginx`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.errors import NotFound
+
+    options = options_of(ctx)
+    there, here = parse(source), parse(destination)
+    if (there.target is None) == (here.target is None):
+        raise typer.BadParameter("one of them must be TASK:PATH", param_hint="FROM or TO")
+    if "-" in (source, destination):
+        raise _no_stream(there if there.target is not None else here, is_out=destination == "-")
+    if there.target is not None:
+        target = Path(here.path)
+        what = "directory" if target.is_dir() else "file"
+        parent, name = landing(here.path, what, PurePosixPath(there.path).name or "root")
+        if not Path(parent).is_dir():
+            raise NotFound(f"there is no directory {parent}", hint=f"mkdir -p {parent}")
+        count = ask(options, lambda client: _fetch(client, there, Path(parent), name))
+        say(f"{counted(count, 'file')} copied to {Path(parent) / name}")
+    else:
+        local = Path(there.path)
+        if not local.exists():
+            raise NotFound(f"there is no file or directory {local}")
+        name = local.resolve().name
+        count, path = ask(options, lambda client: _bring(client, local, name, here))
+        say(f"{counted(count, 'file')} copied to {here.target}:{path}")
+
+
+async def _fetch(client: "Client", there: Place, parent: Path, name: str) -> int:
+    import asyncio
+
+    from meshswarm.cli.tasks.archives import Reader, unpack
+    from meshswarm.cli.tasks.node_answer import pipe_to
+    from meshswarm.model.pipe import PipeKind, PipeRequest
+
+    view, task = await _task_of(client, there)
+    async with pipe_to(
+        client, view, task, PipeRequest(kind=PipeKind.READ, path=there.path)
+    ) as pipe:
+        reader = Reader(pipe, asyncio.get_running_loop())
+        count = await asyncio.to_thread(unpack, reader, parent, name)
+        await _finished(pipe, reader.said, there.path)
+    return count
+
+
+async def _bring(client: "Client", local: Path, name: str, there: Place) -> tuple[int, str]:
+    """Copy files to the task, and return their number and the path of the copy."""
+    import asyncio
+
+    from meshswarm.cli.tasks.archives import Writer, pack
+    from meshswarm.cli.tasks.node_answer import pipe_to
+    from meshswarm.model.pipe import PipeKind, PipeRequest
+
+    view, task = await _task_of(client, there)
+    async with pipe_to(
+        client, view, task, PipeRequest(kind=PipeKind.STAT, path=there.path)
+    ) as pipe:
+        what = await _finished(pipe, bytearray(), there.path)
+    directory, name = landing(there.path, what, name)
+    async with pipe_to(
+        client, view, task, PipeRequest(kind=PipeKind.WRITE, path=directory)
+    ) as pipe:
+        writer = Writer(pipe, asyncio.get_running_loop())
+        async with asyncio.TaskGroup() as group:
+            packing = group.create_task(asyncio.to_thread(pack, local, name, writer), name="pack")
+            await _finished(pipe, bytearray(), directory)
+    return packing.result(), str(PurePosixPath(directory) / name)
+
+
+async def _task_of(client: "Client", place: Place) -> "tuple[View, Task]":
+    from meshswarm.cli.tasks.task_selector import running_task
+    from meshswarm.store.view import Table
+
+    view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
+    return view, running_task(view, place.target or "")
+
+
+async def _finished(pipe: "RemotePipe", said: bytearray, path: str) -> str:
+    """Return the output on stdout until the end, and raise the error that the other end reports."""
+    from meshswarm.errors import MeshswarmError
+
+    came = bytearray()
+    while pipe.exit_code is None and (output := await pipe.read()) is not None:
+        (said if output.stream == "stderr" else came).extend(output.data)
+    if pipe.exit_code:
+        message = (
+            said.decode(errors="replace").strip()
+            or f"the copy failed with exit code {pipe.exit_code}"
+        )
+        raise MeshswarmError(message, where=path)
+    return came.decode(errors="replace")

@@ -1,0 +1,244 @@
+"""`meshswarm top`: show the resources that nodes, services and tasks use."""
+
+from enum import Enum
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Format, Options, Output, Seconds, options_of, seconds_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from rich.console import RenderableType
+
+    from meshswarm.answers import NodeStats
+    from meshswarm.cli.tasks.top_rows import Usage
+    from meshswarm.client import Client
+    from meshswarm.ids import NodeId
+    from meshswarm.store.view import View
+
+NODES_TOGETHER = 32
+"""The number of nodes that are asked at the same time."""
+
+ANSWER_S = 3.0
+"""The time that a node has to answer. Other nodes are shown without measurements."""
+
+SNAPSHOT_S = 1.0
+"""The time between the two measurements of a node for a table that is printed once."""
+
+TRIES = 5
+"""The largest number of attempts to get these two measurements of a node.
+
+A busy node may miss some.
+"""
+
+MUTE_TRIES = 3
+"""A node that has not answered after this number of measurements is not asked again."""
+
+ROWS_SPARE = 12
+"""The number of terminal lines for headings and blank lines."""
+
+
+class Sort(Enum):
+    """The order of services and tasks."""
+
+    CPU = "cpu"
+    MEMORY = "memory"
+    NAME = "name"
+
+
+LEAST_INTERVAL_S = 0.5
+"""The shortest time between two measurements."""
+
+
+def top(
+    ctx: typer.Context,
+    interval: Annotated[
+        float,
+        typer.Option(
+            "--interval",
+            "-n",
+            parser=seconds_of,
+            metavar="DURATION",
+            help="The time between two measurements, at least 0.5s. A number means seconds.",
+        ),
+    ] = Seconds(2),
+    sort: Annotated[Sort, typer.Option(help="Sort services and tasks by this value.")] = Sort.CPU,
+    once: Annotated[
+        bool, typer.Option("--once", help="Measure once and exit, as in a pipe.")
+    ] = False,
+    output: Output = None,
+) -> None:
+    """Show the processor and memory use of tasks; `q` quits.
+
+    100% is one processor, and for a node all its processors. In a pipe the command measures once
+    and exits.
+
+    Example: `meshswarm top --sort memory`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import is_terminal
+
+    if interval < LEAST_INTERVAL_S:
+        raise typer.BadParameter("it must be at least 0.5s", param_hint="--interval")
+    options = options_of(ctx, output)
+    is_live = not once and is_terminal(options) and options.format in (Format.TABLE, Format.WIDE)
+    try:
+        ask(
+            options,
+            lambda client: (
+                _live(client, interval, sort.value)
+                if is_live
+                else _print_once(client, options, sort.value)
+            ),
+        )
+    except KeyboardInterrupt:
+        if not is_live:
+            raise
+
+
+async def _print_once(client: "Client", options: Options, sort: str) -> None:
+    from meshswarm.cli.tasks.top_rows import usage
+    from meshswarm.cli.terminal.output import show, show_document
+
+    view = await _read(client)
+    before, after = await measured_twice(client, view)
+    for node in view.sorted_nodes():
+        if node.id not in after:
+            say(f"warning: {node.name} is {node.state.value} and was not measured")
+        elif after[node.id] is before[node.id]:
+            say(f"warning: {node.name} answered only once, so its processor time is not known")
+    looked = usage(view, before, after, sort)
+    match options.format:
+        case Format.JSON | Format.YAML:
+            show_document(options, looked.document())
+        case Format.NAME:
+            show(options, looked.tasks)
+        case Format.TABLE | Format.WIDE:
+            for number, listing in enumerate((looked.nodes, looked.services, looked.tasks)):
+                if number:
+                    print()
+                show(options, listing)
+
+
+async def _live(client: "Client", interval_s: float, sort: str) -> None:
+    import asyncio
+    from contextlib import suppress
+
+    from rich.console import Console
+    from rich.live import Live
+
+    from meshswarm.cli.tasks.top_rows import usage
+    from meshswarm.cli.terminal.local_terminal import key_pressed
+
+    console = Console()
+    before: dict[NodeId, NodeStats] = {}
+    with (
+        Live(console=console, screen=True, auto_refresh=False) as live,
+        key_pressed(b"q") as ends,
+    ):
+        while not ends.is_set():
+            view = await _read(client)
+            after = await measured(client, view)
+            looked = usage(view, before, after, sort)
+            live.update(drawn(looked, console.height, interval_s), refresh=True)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval_s if before else SNAPSHOT_S):
+                    await ends.wait()
+            before |= after  # a node that misses a measurement is compared with its previous one
+
+
+async def _read(client: "Client") -> "View":
+    from meshswarm.store.view import Table
+
+    return await client.read(Table.NODES, Table.SERVICES, Table.TASKS, Table.RUNS)
+
+
+async def measured_twice(
+    client: "Client", view: "View"
+) -> "tuple[dict[NodeId, NodeStats], dict[NodeId, NodeStats]]":
+    """Return the first and last measurement of each node that answered.
+
+    They are the same if a node answered only once.
+    """
+    import asyncio
+
+    first: dict[NodeId, NodeStats] = {}
+    last: dict[NodeId, NodeStats] = {}
+    for number in range(TRIES):
+        if number:
+            await asyncio.sleep(SNAPSHOT_S)
+        found = await measured(client, view, without=last.keys())
+        last |= {node_id: stats for node_id, stats in found.items() if node_id in first}
+        first = found | first
+        is_mute_known = number >= MUTE_TRIES - 1  # a node that hangs holds up each look
+        if last.keys() >= (first.keys() if is_mute_known else _up(view)):
+            break
+    return first, first | last
+
+
+def _up(view: "View") -> "set[NodeId]":
+    from meshswarm.model.node import NodeState
+
+    return {node.id for node in view.nodes.values() if node.state is not NodeState.DOWN}
+
+
+async def measured(
+    client: "Client", view: "View", *, without: "Collection[NodeId]" = ()
+) -> "dict[NodeId, NodeStats]":
+    """Return the measurements of the nodes that answer in time.
+
+    Nodes that are down are not asked.
+    """
+    import asyncio
+
+    from meshswarm.errors import MeshswarmError
+
+    found: dict[NodeId, NodeStats] = {}
+    places = asyncio.Semaphore(NODES_TOGETHER)
+
+    async def measure(node_id: "NodeId") -> None:
+        async with places:
+            try:
+                async with asyncio.timeout(ANSWER_S):
+                    found[node_id] = await client.stats(node_id)
+            except (MeshswarmError, TimeoutError):  # the node's row then has no measurements
+                return
+
+    async with asyncio.TaskGroup() as group:
+        for node_id in _up(view).difference(without):
+            group.create_task(measure(node_id), name=f"measure {node_id}")
+    return found
+
+
+def drawn(looked: "Usage", height: int, interval_s: float) -> "RenderableType":
+    """Return the screen: nodes and services, and as many tasks as fit."""
+    from attrs import evolve
+    from rich.console import Group
+    from rich.text import Text
+
+    from meshswarm.cli.terminal.output import Drawn
+
+    room = max(3, height - ROWS_SPARE - len(looked.nodes.rows))
+    services = evolve(looked.services, rows=looked.services.rows[: max(1, room // 2)])
+    room = max(1, room - len(services.rows))
+    tasks = evolve(looked.tasks, rows=looked.tasks.rows[:room])
+    parts: list[RenderableType] = [
+        Text(
+            f"meshswarm top: {len(looked.nodes.rows)} nodes, {len(looked.services.rows)} services, "
+            f"{len(looked.tasks.rows)} tasks; every {interval_s:g} s, q ends",
+            style="bold",
+        )
+    ]
+    for whole, listing in (
+        (looked.nodes, looked.nodes),
+        (looked.services, services),
+        (looked.tasks, tasks),
+    ):
+        parts += [Text(""), Drawn(listing)]
+        if len(listing.rows) < len(whole.rows):
+            left = len(whole.rows) - len(listing.rows)
+            parts.append(Text(f"and {left} more", style="dim"))
+    return Group(*parts)

@@ -1,0 +1,1 @@
+"""Read arguments and write to the terminal: the options, tables and messages of all commands."""

@@ -1,0 +1,167 @@
+"""Show the progress of services: a bar for each on a terminal, or lines in a pipe. Pure."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from meshswarm.cli.services.wait_state import SlotProgress
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+BAR_WIDTH = 24
+
+SERVICES_MAX = 12
+"""The largest number of bars. Those of completed services are left out first."""
+
+TROUBLES_MAX = 6
+"""The number of slots that are listed below the bars, with their messages."""
+
+STATES_MAX = 3
+"""The number of different states that are shown beside a bar."""
+
+
+@frozen(kw_only=True)
+class ServiceProgress:
+    """The numbers of a service's slots."""
+
+    name: str
+    done: int
+    total: int
+    states: tuple[tuple[str, int], ...]
+    """The states of the slots that are not done, with their numbers, the most frequent first."""
+    phase: str = ""
+    """The phase of the rollout, if the wait includes it."""
+
+    @property
+    def is_done(self) -> bool:
+        """Return whether there is nothing left to wait for."""
+        return self.done == self.total and not self.phase
+
+    def words(self) -> str:
+        """Return the remaining work in words: `updating: 2 outdated, 1 starting`."""
+        if self.is_done:
+            return "done"
+        told = [f"{number} {state}" for state, number in self.states[:STATES_MAX]]
+        if len(self.states) > STATES_MAX:
+            told.append("...")
+        return ": ".join(part for part in (self.phase, ", ".join(told)) if part)
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.done} of {self.total} as wanted; {self.words()}"
+
+
+def services_of(slots: Sequence[SlotProgress]) -> list[ServiceProgress]:
+    """Return the services of these slots, in order."""
+    found = []
+    for name in dict.fromkeys(slot.service for slot in slots):
+        mine = [slot for slot in slots if slot.service == name and slot.name != name]
+        whole = [slot for slot in slots if slot.name == name and not slot.is_done]
+        states = Counter(slot.state.partition(",")[0] for slot in mine if not slot.is_done)
+        found.append(
+            ServiceProgress(
+                name=name,
+                done=sum(slot.is_done for slot in mine),
+                total=len(mine),
+                states=tuple(sorted(states.items(), key=lambda pair: (-pair[1], pair[0]))),
+                phase=", ".join(slot.state for slot in whole),
+            )
+        )
+    return found
+
+
+def drawn(slots: Sequence[SlotProgress], passed_s: float) -> "RenderableType":
+    """Return a bar for each service, then the problems of single slots, then the total."""
+    from rich.console import Group
+    from rich.progress_bar import ProgressBar
+    from rich.table import Table
+    from rich.text import Text
+
+    services = services_of(slots)
+    shown = sorted(services, key=lambda service: service.is_done)[:SERVICES_MAX]
+    table = Table.grid(padding=(0, 2, 0, 0))
+    for service in services:
+        if service in shown:
+            style = "green" if service.is_done else "yellow"
+            bar = ProgressBar(
+                total=max(1, service.total),
+                completed=service.done if service.total else 1,
+                width=BAR_WIDTH,
+                complete_style=style,
+                finished_style=style,
+            )
+            count = f"{service.done}/{service.total}"
+            table.add_row(service.name, bar, Text(count, justify="right"), service.words())
+    parts: list[RenderableType] = [table]
+    if len(services) > len(shown):
+        parts.append(Text(f"and {len(services) - len(shown)} more services", style="dim"))
+    troubled = [slot for slot in slots if slot.why and not slot.is_done]
+    troubled.sort(key=lambda slot: not slot.failures)  # a crash explains more than a wait
+    parts += [Text(f"  {slot}", style="dim") for slot in troubled[:TROUBLES_MAX]]
+    if len(troubled) > TROUBLES_MAX:
+        parts.append(Text(f"  and {len(troubled) - TROUBLES_MAX} more", style="dim"))
+    done = sum(service.done for service in services)
+    total = sum(service.total for service in services)
+    words = f"{done} of {total} as wanted after {passed_s:.0f} s; Ctrl-C leaves it to the cluster"
+    return Group(*parts, Text(words, style="bold"))
+
+
+class Lines:
+    """Shows progress without a terminal: a line for each slot that recovers or fails.
+
+    A slot that keeps failing gets a line each time that its number of failures has doubled. A
+    service with more than `most` slots gets a line for the first failure, for each tenth of its
+    slots that is done, and for each change of its rollout.
+    """
+
+    def __init__(self, most: int) -> None:
+        self._most = most
+        self._shown: dict[str, str] = {}
+        self._failures: dict[str, int] = {}
+        """The number of failures of each slot when it was last shown."""
+        self._services: dict[str, str] = {}
+        self._tenths: dict[str, tuple[int, str]] = {}
+        self._crashed: set[str] = set()
+        """The large services for which a failure was shown."""
+
+    def after(self, slots: Sequence[SlotProgress]) -> list[str]:
+        """Return the lines for the changes since the last call."""
+        large = [service for service in services_of(slots) if service.total > self._most]
+        names = {service.name for service in large}
+        present = {
+            slot.name: str(slot)
+            for slot in slots
+            if slot.service not in names or slot.name == slot.service
+        }
+        passing = {slot.name for slot in slots if slot.is_passing}
+        failing = {slot.name: slot.failures for slot in slots if slot.failures}
+        said = [
+            line
+            for name, line in present.items()
+            if self._shown.get(name) != line
+            and name not in passing
+            and (name not in failing or failing[name] >= 2 * self._failures.get(name, 0))
+        ]
+        self._failures = {
+            name: number if number >= 2 * self._failures.get(name, 0) else self._failures[name]
+            for name, number in failing.items()
+        }
+        crashed = {slot.service: slot for slot in reversed(slots) if slot.failures}
+        first = {name: slot for name, slot in crashed.items() if name in names}
+        said += [str(slot) for name, slot in first.items() if name not in self._crashed]
+        self._crashed = set(first)
+        for service in large:
+            tenth = (10 * service.done // service.total, service.phase)
+            if self._tenths.get(service.name) != tenth:
+                said.append(str(service))
+                self._tenths[service.name] = tenth
+        said += [
+            f"{name} is gone"  # lines about a whole service just become outdated
+            for name, service in self._services.items()
+            if name not in present and name != service and service not in names
+        ]
+        self._services = {slot.name: slot.service for slot in slots if slot.name in present}
+        self._shown = {name: line for name, line in present.items() if name not in passing}
+        return said

@@ -1,0 +1,369 @@
+"""Make the rows of listings from views. Pure. The keys of rows are the JSON contract.
+
+`service ls` has name, stack, mode, desired, running and healthy. `service ps` has id, slot, node,
+desired, state, reason, message and runtime_id. `stack ls` has name and services. `node ls` has id,
+name, role, state, availability, runtimes and leader. The keys of `cluster status` are in
+`cli.cluster.status_tables`. All have more keys. No key is ever renamed or removed.
+"""
+
+from collections.abc import Sequence
+from enum import Enum
+
+import attrs
+
+from meshswarm.cli.cluster.voting_notes import Votes
+from meshswarm.cli.networks.overlay_status import Overlay
+from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.control.scheduling.filters import addresses_of
+from meshswarm.control.services.replica_counts import replicas_of
+from meshswarm.control.services.slots import slots_of
+from meshswarm.ids import NodeId
+from meshswarm.model.job import Run, RunPhase
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.rollout import Rollout, RolloutPhase
+from meshswarm.model.service import Revision, Service
+from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
+from meshswarm.reports.wording import instant as instant
+from meshswarm.reports.wording import is_restarting as is_restarting
+from meshswarm.reports.wording import node_name as node_name
+from meshswarm.store.view import View
+
+UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)
+"""The phases of a rollout that a listing shows."""
+
+
+def services(view: View, stack: str | None = None) -> Listing:
+    """List the services of the cluster or of one stack, without the runs of jobs."""
+    chosen = view.sorted_services() if stack is None else view.services_of(stack)
+    # `job history` lists the runs of jobs.
+    chosen = [row for row in chosen if row.id not in view.runs or not view.runs[row.id].job_id]
+    return Listing(
+        columns=(
+            Column("NAME", "name", is_kept=True),
+            Column("MODE", "mode"),
+            Column("RUNNING", running_text, is_kept=True),
+            Column("HEALTHY", "healthy"),
+            Column("RUNTIME", "runtime", is_wide=True),
+            Column("IMAGE", "image"),
+            Column("PORTS", "ports"),
+            Column("ID", "id", is_wide=True),
+            Column("REVISION", "revision", is_wide=True),
+            Column("ROLLOUT", "rollout_phase", is_wide=True),
+        ),
+        rows=[service_row(view, service) for service in chosen],
+        if_empty="no services yet; `meshswarm deploy FILE` starts those of a Compose file",
+    )
+
+
+def running_text(row: Row) -> str:
+    """Return `running/desired`, with the phase of a rollout or the completed tasks of a job."""
+    if row["run_phase"] is None:
+        phase = row["rollout_phase"]
+        under_way = f" ({str(phase).replace('_', ' ')})" if phase in UNDER_WAY else ""
+        return _counts(row) + under_way
+    over = ", over" if row["run_phase"] == RunPhase.FAILED.value else ""
+    failed = f", {row['failed']} failed" if row["failed"] else ""
+    return f"{row['running']} ({row['completed']}/{row['desired']} complete{failed}{over})"
+
+
+def _counts(row: Row) -> str:
+    """Return `running/desired` with the completed slots, or `completed` if there are no others."""
+    counts, completed = f"{row['running']}/{row['desired']}", _int(row["completed_slots"])
+    if not completed:
+        return counts
+    is_all = not row["running"] and completed >= _int(row["desired"])
+    return "completed" if is_all else f"{counts} ({completed} completed)"
+
+
+def _completed_slots(tasks: Sequence[Task]) -> int:
+    """Return the number of slots whose last task has completed and has no successor."""
+    if not any(task.status.state is TaskState.COMPLETE for task in tasks):
+        return 0  # most services; sorting their tasks into slots would take longer
+    return sum(
+        slot.live is None and not slot.is_left and slot.tasks[-1].status.state is TaskState.COMPLETE
+        for slot in slots_of(tasks)
+    )
+
+
+def service_row(view: View, service: Service) -> Row:
+    """Return the row of a service with its counts."""
+    spec, run = service.spec, view.runs.get(service.id)
+    tasks = view.tasks_of(service.id)
+    replicas = replicas_of(view, service, tasks)
+    rollout = view.rollouts.get(service.id)
+    return {
+        "name": spec.name,
+        "stack": spec.stack,
+        "labels": dict(spec.labels),
+        "mode": spec.mode.value,
+        "desired": replicas.desired,
+        "running": replicas.running,
+        "healthy": replicas.healthy,
+        "id": service.id,
+        "revision": service.revision,
+        "rollout_phase": rollout.phase.value if rollout else None,
+        "run_phase": run.phase.value if run else None,
+        "completed": run.completed if run else None,
+        "completed_slots": 0 if spec.mode.is_job else _completed_slots(tasks),
+        "failed": run.failed if run else None,
+        "runtime": spec.task.runtime.value,
+        "image": spec.task.image,
+        "image_digest": spec.task.image_digest or None,
+        "ports": [f"{port.published}:{port.target}" for port in spec.task.ports],
+        "created_at": instant(service.created_at_ms),
+        "updated_at": instant(service.updated_at_ms),
+    }
+
+
+def service_document(view: View, service: Service) -> Row:
+    """Return all details of a service."""
+    rollout = view.rollouts.get(service.id)
+    numbered = view.revisions.get(service.id)
+    revisions = [numbered[number] for number in sorted(numbered)] if numbered else []
+    return {
+        **service_row(view, service),
+        "spec": plain(service.spec),
+        "rollout": None if rollout is None else _rollout_row(rollout),
+        "run": None if service.id not in view.runs else run_row(view.runs[service.id]),
+        "revisions": [_revision_row(revision) for revision in revisions],
+        "virtual_addresses": virtual_addresses(view, service),
+        "endpoints": plain(endpoint_reports(view, service.id)),
+        "tasks": [dict(task_row(view, task)) for task in view.tasks_of(service.id)],
+    }
+
+
+def _rollout_row(rollout: Rollout) -> Row:
+    """Return a rollout with its times as text."""
+    return {
+        "phase": rollout.phase.value,
+        "reason": rollout.reason.value,
+        "message": rollout.message,
+        "revision": rollout.revision,
+        "stable_revision": rollout.stable_revision,
+        "well": rollout.well,
+        "failed": list(rollout.failed),
+        "slots_left": rollout.slots_left,
+        "started_at": instant(rollout.started_at_ms),
+        "since": instant(rollout.since_ms),
+        "progressed_at": instant(rollout.progressed_at_ms),
+        "not_before": instant(rollout.not_before_ms),
+    }
+
+
+def run_row(run: Run) -> Row:
+    """Return a job's run with its times as text."""
+    return {
+        "phase": run.phase.value,
+        "reason": run.reason.value,
+        "message": run.message,
+        "completed": run.completed,
+        "failed": run.failed,
+        "started_at": instant(run.started_at_ms),
+        "ended_at": instant(run.ended_at_ms or 0),
+    }
+
+
+def _revision_row(revision: Revision) -> Row:
+    return {
+        "number": revision.number,
+        "created_at": instant(revision.created_at_ms),
+        "image": revision.task.image,
+        "image_digest": revision.task.image_digest or None,
+        "command": plain(revision.task.command),
+    }
+
+
+def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:
+    """Return the row of a task.
+
+    An ended task that has been replaced is no longer desired to run.
+    """
+    status = task.status
+    node = node_name(view, task.node_id)
+    revisions = view.revisions.get(task.service_id)
+    revision = None if revisions is None else revisions.get(task.revision)
+    is_over = is_replaced and status.state.is_terminal and task.desired < DesiredState.SHUTDOWN
+    return {
+        "id": task.id,
+        "name": f"{task.service_name}.{task.slot or node or '-'}",
+        "service": task.service_name,
+        "slot": task.slot,
+        "node": node,
+        "node_state": None if (its := _node_state(view, task)) is None else its.value,
+        "desired": DesiredState.SHUTDOWN.label if is_over else task.desired.label,
+        "state": status.state.label,
+        "reason": status.reason.value,
+        "message": status.message or _of_its_node(view, task),
+        "runtime_id": status.runtime_id,
+        "health": status.health.value,
+        "exit_code": status.exit_code,
+        "revision": task.revision,
+        "image": revision.task.image if revision else None,
+        "attempt": task.attempt,
+        "ports": list(status.published),
+        "since_ms": status.since_ms or task.created_at_ms,
+        "since": instant(status.since_ms or task.created_at_ms),
+        "created_at": instant(task.created_at_ms),
+    }
+
+
+def _node_state(view: View, task: Task) -> NodeState | None:
+    """Return the state of the task's node; None if it has no node, or the view lacks the node."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    return None if node is None else node.state
+
+
+def _of_its_node(view: View, task: Task) -> str:
+    """Return why the state of a task may be outdated: its node does not answer."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    is_silent = node is not None and node.state in (NodeState.SUSPECT, NodeState.DOWN)
+    if node is None or not is_silent or not task.is_live:
+        return ""
+    return f"its node is {'restarting' if is_restarting(node) else node.state.value}"
+
+
+def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
+    """List the nodes that ever registered. `votes` says which managers vote."""
+    overlay = Overlay(view)
+    return Listing(
+        columns=(
+            Column("NAME", "name", is_kept=True),
+            Column("ROLE", _role, is_kept=True),
+            Column("STATE", _state, is_kept=True),
+            Column("AVAILABILITY", "availability"),
+            Column("TASKS", "tasks"),
+            Column("RUNTIMES", "runtimes"),
+            Column("VERSION", "version"),
+            Column("ADDRESS", "address"),
+            Column("OVERLAY", "overlay", is_kept=True),
+            Column("ID", "id", is_wide=True),
+            Column("IP", "ip", is_wide=True),
+            Column("LABELS", "labels", is_wide=True),
+            Column("ENGINE", "engine_version", is_wide=True),
+            Column("MESSAGE", _node_notes, is_note=True),
+        ),
+        rows=[node_row(view, node, leader, votes, overlay) for node in view.sorted_nodes()],
+    )
+
+
+def _state(row: Row) -> str:
+    return "restarting" if row["restarting"] else str(row["state"])
+
+
+def _node_notes(row: Row) -> str:
+    problems = row["network_problems"]
+    assert isinstance(problems, list), f"a list, not {problems!r}"
+    disk = f"low on disk space, gets no new images: {row['low_disk']}" if row["low_disk"] else ""
+    return "; ".join(str(one) for one in (row["message"], disk, *problems) if one)
+
+
+def _role(row: Row) -> str:
+    """Return the role, and whether a manager has no vote."""
+    if row["leader"]:
+        return "leader"
+    return f"{row['role']}, no vote" if row["votes"] is False else str(row["role"])
+
+
+def node_row(
+    view: View,
+    node: Node,
+    leader: NodeId | None,
+    votes: Votes = Votes(),
+    overlay: Overlay | None = None,
+) -> Row:
+    """Return the row of a node. The rows of one view can share its `overlay`."""
+    overlay = overlay or Overlay(view)
+    is_manager = node.role is NodeRole.MANAGER
+    no_vote = votes.why_not(node.id) if is_manager else ""
+    return {
+        "id": node.id,
+        "name": node.name,
+        "role": node.role.value,
+        "state": node.state.value,
+        "restarting": is_restarting(node),
+        "availability": node.availability.value,
+        "runtimes": [runtime.value for runtime in node.description.runtimes],
+        "leader": node.id == leader,
+        "votes": votes.has(node.id) if is_manager else None,
+        "address": node.address,
+        "ip": [str(address) for address in addresses_of(node)],
+        "tasks": sum(task.is_live for task in view.tasks_on(node.id)),
+        "labels": dict(node.labels),
+        "engine_version": node.description.engine_version,
+        "version": node.description.meshswarm_version,
+        "message": node.message or no_vote,
+        "overlay": overlay.transport_of(node).value,
+        "network_problems": overlay.troubles(node),
+        "low_disk": node.description.low_disk,
+        "since": instant(node.since_ms),
+        "held_since": instant(node.held_since_ms),
+        "downs": [instant(at_ms) for at_ms in node.downs_ms],
+        "trusted_at": instant(node.trusted_at_ms),
+    }
+
+
+def stacks(view: View) -> Listing:
+    """List the stacks with the number of their running tasks."""
+    return Listing(
+        columns=(
+            Column("NAME", "name", is_kept=True),
+            Column("SERVICES", "services"),
+            Column("RUNNING", _counts, is_kept=True),
+            Column("CREATED", "created_at", is_wide=True),
+            Column("UPDATED", "updated_at", is_wide=True),
+        ),
+        rows=[_stack_row(view, name) for name in sorted(view.stacks)],
+        if_empty="no stacks yet; `meshswarm deploy FILE` makes one of a Compose file",
+    )
+
+
+def _stack_row(view: View, name: str) -> Row:
+    """Return the row of a stack.
+
+    Completed tasks of jobs count as running, because nothing is missing.
+    """
+    rows = services(view, name).rows
+    return {
+        "name": name,
+        "services": len(view.services_of(name)),
+        "running": sum(_int(row["running"]) + _int(row["completed"] or 0) for row in rows),
+        "desired": sum(_int(row["desired"]) for row in rows),
+        "completed_slots": sum(_int(row["completed_slots"]) for row in rows),
+        "created_at": instant(view.stacks[name].created_at_ms),
+        "updated_at": instant(view.stacks[name].updated_at_ms),
+    }
+
+
+def effects(done: Sequence[tuple[str, str]]) -> Listing:
+    """List the effect of a command on each object."""
+    return Listing(
+        columns=(Column("NAME", "name"), Column("EFFECT", "effect")),
+        rows=[{"name": name, "effect": effect} for name, effect in done],
+    )
+
+
+# --- plain values ---------------------------------------------------------------------------------
+
+
+def plain(value: object) -> object:
+    """Return a frozen value as JSON has it: attributes by their names, and states as words."""
+    match value:
+        case DesiredState() | TaskState():
+            return value.label
+        case Enum():
+            return value.value
+        case tuple() | list():
+            return [plain(item) for item in value]
+        case dict():
+            return {str(key): plain(item) for key, item in value.items()}
+        case _ if attrs.has(type(value)):
+            names = [field.name for field in attrs.fields(type(value))]  # type: ignore[arg-type]
+            return {name: plain(getattr(value, name)) for name in names}
+        case _:
+            return value
+
+
+def _int(value: object) -> int:
+    assert isinstance(value, int), f"a number, not {value!r}"
+    return value

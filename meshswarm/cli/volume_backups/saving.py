@@ -1,0 +1,138 @@
+"""Write a new or a kept backup to a file."""
+
+import asyncio
+import secrets
+import sys
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
+from pathlib import Path
+from typing import BinaryIO
+
+from meshswarm.cli.cluster.status_tables import size
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.whole_file import written
+from meshswarm.cli.volume_backups.kept import keepers, streamed
+from meshswarm.client import Client
+from meshswarm.errors import Conflict
+from meshswarm.features.volume_backups.file import Unpacker
+from meshswarm.formats import codec
+from meshswarm.model.volume_backup import MAKE, READ, BackupSource, BackupSpec
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.store.lookups.volume_backups import source_of
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.view import Table
+
+TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.TASKS,
+    Table.HELD_VOLUMES,
+    Table.VOLUME_TRANSFERS,
+)
+
+RENEW_S = 15.0
+"""How often `--stop` tells the cluster that it still reads. Without that, the tasks start again."""
+
+DRAW_S = 0.2
+
+
+async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -> None:
+    """Make a backup, and write it to `path`."""
+    view = await client.read(*TABLES)
+    source = source_of(view, spec, "--node")
+    pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
+    with written(path) as file:
+        async with _stopped(client, source) if stop else nullcontext():
+            total, last = await _copy(pieces, file, "the received backup")
+        file.write(last)
+    say(f"saved {spec.volume} of {name_of(view, source.node_id)}: {size(total)}")
+
+
+async def download(client: Client, name: str, path: Path) -> None:
+    """Write a kept backup to `path`."""
+    node_id = (await keepers(client, [name]))[name]
+    with written(path) as file:
+        total, last = await _copy(streamed(client, node_id, READ, name), file, name)
+        file.write(last)
+    say(f"saved {name}: {size(total)}")
+
+
+@contextmanager
+def progress(verb: str) -> Iterator[Callable[[int], None]]:
+    """Yield a function that shows a count of bytes, if messages go to a terminal."""
+    drawn_at = began_at = time.monotonic()
+
+    def show(total: int) -> None:
+        nonlocal drawn_at
+        if time.monotonic() - drawn_at >= DRAW_S and sys.stderr.isatty():
+            drawn_at = time.monotonic()
+            print(f"\r{verb} {size(total)}\x1b[K", end="", file=sys.stderr, flush=True)
+
+    try:
+        yield show
+    finally:
+        if drawn_at != began_at:
+            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+
+
+async def _copy(
+    pieces: AsyncGenerator[bytes, None], file: BinaryIO, name: str
+) -> tuple[int, bytes]:
+    """Check a backup, and write all but its last piece. Return its size and that piece.
+
+    A pipe cannot take data back, so the checksum goes out only once nothing else can fail.
+    """
+    check, total, last = Unpacker(name), 0, b""
+    with progress("received") as show:
+        async with aclosing(pieces):
+            async for piece in pieces:
+                check.unpack(piece)
+                await asyncio.to_thread(file.write, last)
+                total, last = total + len(piece), piece
+                show(total)
+    check.finish()
+    return total, last
+
+
+@asynccontextmanager
+async def _stopped(client: Client, source: BackupSource) -> AsyncIterator[None]:
+    """Keep the volume's tasks stopped during the block. Raises `Conflict` if they were not."""
+    begin = BeginTransfer(
+        id=secrets.token_hex(6),
+        kind=TransferKind.BACKUP,
+        names=(source.volume,),
+        source=source.node_id,
+        target=source.node_id,
+    )
+
+    async def renew() -> None:
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await client.propose(begin)
+
+    await client.propose(begin)
+    say(f"the tasks that use {source.volume} stop until it is saved")
+    try:
+        async with asyncio.TaskGroup() as group:
+            renewing = group.create_task(renew(), name="keep tasks stopped")
+            await _until_stopped(client, begin.id)
+            yield
+            renewing.cancel()
+        await client.propose(begin)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    finally:
+        await client.propose(CancelTransfer(id=begin.id))
+
+
+async def _until_stopped(client: Client, transfer_id: str) -> None:
+    async with aclosing(client.watch(Table.VOLUME_TRANSFERS)) as views:
+        async for view in views:
+            row = view.volume_transfers.get(transfer_id)
+            if row is not None and row.phase is TransferPhase.COPYING:
+                return
+            if row is not None and not row.phase.is_open:
+                raise Conflict(f"the backup was given up: {row.message or 'it was cancelled'}")

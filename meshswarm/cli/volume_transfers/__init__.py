@@ -1,0 +1,1 @@
+"""`meshswarm volume move` and `volume moves`."""

@@ -1,0 +1,242 @@
+"""`meshswarm volume move` and `volume moves`: take a volume and its tasks to another node."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.options import Detach, Options, Output, Stale, options_of
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
+
+if TYPE_CHECKING:
+    from meshswarm.cli.terminal.output import Listing
+    from meshswarm.client import Client
+    from meshswarm.model.volume_transfer import VolumeTransfer
+    from meshswarm.store.view import View
+
+START_S = 300.0
+"""How long to wait for the tasks once their data has moved."""
+
+Volume = Annotated[
+    str, typer.Argument(metavar="VOLUME", help="The volume's name, as `volume ls` shows it.")
+]
+To = Annotated[
+    str | None,
+    typer.Option(
+        "--to", metavar="NODE", help="The node that gets the volume.", autocompletion=complete_node
+    ),
+]
+From = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        metavar="NODE",
+        help="The node that has the volume, if several have one of this name.",
+        autocompletion=complete_node,
+    ),
+]
+Cancel = Annotated[
+    bool,
+    typer.Option("--cancel", help="Give up the volume's move or restore, and keep the old data."),
+]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Move even if tasks lose their unnamed volumes. With --cancel, give up even a "
+        "restore that has replaced some of the data.",
+    ),
+]
+
+
+def move(
+    ctx: typer.Context,
+    volume: Volume,
+    to: To = None,
+    source: From = None,
+    cancel: Cancel = False,
+    force: Force = False,
+    detach: Detach = False,
+    output: Output = None,
+) -> None:
+    """Move a volume to another node, with the tasks that use it.
+
+    The tasks stop, and start there once all data is checked and on the disk. Their other named
+    volumes move too. Then the old copy is removed. If the move fails, the tasks start where they
+    were.
+
+    Example: `meshswarm volume move shop_data --to n2`
+    """
+    from meshswarm.cli.contexts.connection import ask
+
+    options = options_of(ctx, output)
+    if cancel:
+        ask(options, lambda client: _cancel(client, options, volume, source, force))
+        return
+    if to is None:
+        raise typer.BadParameter("name the node that gets the volume", param_hint="--to")
+    try:
+        ask(options, lambda client: _move(client, options, volume, source, to, force, detach))
+    except KeyboardInterrupt:
+        say(
+            "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far, "
+            f"and `meshswarm volume move {volume} --cancel` gives it up"
+        )
+        raise typer.Exit(130) from None
+
+
+async def _move(
+    client: "Client",
+    options: Options,
+    volume: str,
+    source: str | None,
+    to: str,
+    force: bool,
+    detach: bool,
+) -> None:
+    import secrets
+
+    from meshswarm.cli.services.wait_state import Goal
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.progress import TABLES, wait
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.features.volume_transfers.decide import holder_of, plan_move
+    from meshswarm.model.volume_transfer import TransferKind
+    from meshswarm.store.lookups.volume_transfers import transfer_using
+    from meshswarm.store.topics.volume_transfers import BeginTransfer
+
+    view = await client.read(*TABLES)
+    target = view.find_node(to)
+    holder = holder_of(view, volume) if source is None else view.find_node(source).id
+    begun = transfer_using(view, holder, volume)
+    if holder == target.id:
+        if begun is not None and begun.target != holder:
+            hint = f"meshswarm volume move {volume} --cancel"
+            raise Conflict(f"{volume} is being moved away from {target.name}", hint=hint)
+        show(options, effects([(volume, "unchanged")]))
+        return
+    plan = plan_move(view, volume, holder, target)
+    if begun is not None and begun.target == target.id:
+        move_id = begun.id
+    elif plan.unnamed and not force:
+        raise Conflict(
+            f"the unnamed volumes of {listed(plan.unnamed)} cannot move",
+            hint="with --force their data is deleted, and the tasks start with new ones",
+        )
+    else:
+        move_id, kind = secrets.token_hex(6), TransferKind.MOVE
+        await client.propose(
+            BeginTransfer(id=move_id, kind=kind, names=plan.names, source=holder, target=target.id)
+        )
+    if others := plan.names[1:]:
+        say(f"also moving {listed(others)}, which the same tasks need")
+    if not detach:
+        await follow(client, move_id)
+    show(options, effects([(name, "moving" if detach else "moved") for name in plan.names]))
+    if plan.services and not detach:
+        await wait(client, options, Goal(whole=frozenset(plan.services)), START_S)
+
+
+async def follow(client: "Client", transfer_id: str) -> None:
+    """Show the progress of a move or restore until the new data is in use; raise if it fails."""
+    from contextlib import aclosing
+
+    from meshswarm.control.volumes.host_volumes import is_lost
+    from meshswarm.control.volumes.transfer_locks import state_of
+    from meshswarm.store.lookups.volume_transfers import title_of
+    from meshswarm.store.view import Table
+
+    said = warned = ""
+    async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
+        async for view in views:
+            if (row := view.volume_transfers.get(transfer_id)) is None:
+                continue  # this manager has not applied the beginning yet
+            state = state_of(view, row)
+            if row.message != warned and not row.phase.is_failure:
+                say(f"warning: {(warned := row.message)}")
+            if row.phase.is_open:
+                if state != said:
+                    say(f"{row.names[0]}: {(said := state)}")
+            elif row.worker is None or row.obstacle or is_lost(view, row.worker):
+                if row.phase.is_failure:
+                    raise MeshswarmError(f"{title_of(view, row)} was given up: {state}")
+                if row.worker is not None:
+                    say(f"warning: {state}")
+                return
+
+
+async def _cancel(
+    client: "Client", options: Options, volume: str, source: str | None, force: bool
+) -> None:
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.store.lookups.volume_transfers import unfinished
+    from meshswarm.store.topics.volume_transfers import CancelTransfer
+    from meshswarm.store.view import Table
+
+    view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES)
+    rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
+    if source is not None:
+        rows = [row for row in rows if row.source == view.find_node(source).id]
+    if not rows:
+        raise NotFound(f"{volume} is not being moved", hint="meshswarm volume moves")
+    if len(rows) > 1:
+        raise Invalid(f"{volume} is being moved from several nodes", hint="add --from NODE")
+    await client.propose(CancelTransfer(id=rows[0].id, force=force))
+    show(options, effects([(name, "cancelled") for name in rows[0].names]))
+
+
+def moves(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the present and the latest moves and restores of volumes.
+
+    Example: `meshswarm volume moves --watch`
+    """
+    from meshswarm.cli.terminal.output import Column, Listing
+    from meshswarm.store.view import Table
+
+    async def make(client: "Client", view: "View") -> "Listing":
+        rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
+        return Listing(
+            columns=(
+                Column("VOLUMES", "volumes", is_kept=True),
+                Column("KIND", "kind"),
+                Column("FROM", "from", is_kept=True),
+                Column("TO", "to", is_kept=True),
+                Column("PHASE", "phase", is_kept=True),
+                Column("STARTED", "started", is_wide=True),
+                Column("MESSAGE", "message", is_note=True),
+            ),
+            rows=[transfer_row(view, row) for row in rows],
+        )
+
+    tables = (Table.VOLUME_TRANSFERS, Table.NODES)
+    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+def transfer_row(view: "View", row: "VolumeTransfer") -> dict[str, object]:
+    """Return a transfer as JSON has it."""
+    from meshswarm.cli.terminal.rows import instant
+    from meshswarm.control.volumes.transfer_locks import state_of
+    from meshswarm.store.lookups.volume_transfers import name_of
+
+    return {
+        "id": row.id,
+        "name": row.names[0],
+        "volumes": list(row.names),
+        "kind": row.kind.value,
+        "from": name_of(view, row.source),
+        "to": name_of(view, row.target),
+        "phase": row.phase.value,
+        "copied_bytes": row.copied_bytes,
+        "total_bytes": row.total_bytes or None,
+        "started": instant(row.started_at_ms),
+        "message": row.message if row.phase.is_over else state_of(view, row),
+    }

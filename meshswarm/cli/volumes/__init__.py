@@ -1,0 +1,1 @@
+"""`meshswarm volume`, and what other commands say about volumes."""

@@ -1,0 +1,128 @@
+"""`meshswarm volume`: show which node has the volumes of which slot, and give up lost ones."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshswarm.cli.disks import commands as disks
+from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.volume_backups import commands as backups
+from meshswarm.cli.volume_transfers import commands as volume_move
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+    from meshswarm.ids import NodeId
+    from meshswarm.model.volume import HeldVolumes
+    from meshswarm.store.view import View
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="List, move, back up and remove the volumes of all nodes.",
+)
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    size_timeout: disks.SizeTimeout = disks.SIZES_S,
+    output: Output = None,
+) -> None:
+    """List the volumes of all nodes, with their services and sizes.
+
+    Volumes that no service uses now are listed too, until `volume rm` or `volume prune`.
+
+    Example: `meshswarm volume ls --filter node=n1`
+    """
+    from meshswarm.cli.disks.named_volumes import Lister
+    from meshswarm.store.lookups.disks import TABLES
+    from meshswarm.store.view import Table
+
+    # A stale read may reach a manager of a release without transfers.
+    tables = [one for one in TABLES if not stale or one is not Table.VOLUME_TRANSFERS]
+    options = options_of(ctx, output, stale=stale)
+    show_list(options, tables, Lister(size_timeout), filters=filters, watch=watch)
+
+
+app.command("inspect")(disks.inspect_volumes)
+app.command("rm")(disks.remove_volumes)
+app.command("prune")(disks.prune_volumes)
+
+
+@app.command("forget")
+def forget(
+    ctx: typer.Context,
+    volumes: Annotated[
+        list[str],
+        typer.Argument(
+            help="The names of the volumes in the container engine. SERVICE.SLOT stands for the "
+            "unnamed volumes of a task.",
+            metavar="VOLUME...",
+        ),
+    ],
+    node: Annotated[
+        list[str],
+        typer.Option(
+            "--node",
+            metavar="NODE",
+            help="The node that has the volumes. Repeat the option for more.",
+            autocompletion=complete_node,
+        ),
+    ],
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Forget the volumes even if a task on the node uses one of them."
+        ),
+    ] = False,
+    output: Output = None,
+) -> None:
+    """Let tasks start elsewhere without the data in these volumes.
+
+    Use this command for volumes whose node is lost. Nothing is deleted: the volumes stay with the
+    engine of their host, if the host still exists.
+
+    Example: `meshswarm volume forget shop_data --node n1`
+    """
+    from meshswarm.cli.contexts.connection import ask
+    from meshswarm.cli.terminal.output import show
+    from meshswarm.cli.terminal.rows import effects
+    from meshswarm.store.topics.volumes import ForgetVolumes
+    from meshswarm.store.view import Table
+
+    async def work(client: "Client") -> list[tuple[str, str]]:
+        view = await client.read(Table.HELD_VOLUMES, Table.NODES)
+        done: list[tuple[str, str]] = []
+        for node_id in [_node_id(view, name) for name in node]:
+            command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
+            done += (await client.propose(command)).effects
+        return done
+
+    options = options_of(ctx, output)
+    show(options, effects(ask(options, work)))
+
+
+def _nodes_of(held: "HeldVolumes") -> "list[NodeId]":
+    """Return the nodes that have volumes of the slot: first the one that it used last."""
+    others = sorted(set(held.elsewhere.values()))
+    return others if held.node_id is None else [held.node_id, *others]
+
+
+def _node_id(view: "View", text: str) -> "NodeId":
+    """Return the id of the named node. A node that has left the cluster is named by its id."""
+    for held in view.held_volumes.values():
+        for node_id in _nodes_of(held):
+            if node_id == text and node_id not in view.nodes:
+                return node_id
+    return view.find_node(text).id
+
+
+app.command("move")(volume_move.move)
+app.command("moves")(volume_move.moves)
+app.command("backup")(backups.backup)
+app.command("restore")(backups.restore)
+app.add_typer(backups.kept_app, name="backups")

@@ -1,0 +1,136 @@
+"""Remember when each node was last heard. By this evidence, the leader declares nodes down.
+
+Every manager notes what reaches it directly: heartbeats of the agents that it serves, and any
+message of another manager. In each heartbeat interval, it reports the ages of these messages to the
+other managers. So a node counts as silent only if *no* manager hears it, and a new leader knows at
+once what the old one knew. Managers never pass on the reports of others, so an age cannot become
+younger by travelling in circles.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from attrs import Factory, frozen
+
+from meshswarm.control.nodes.liveness import Liveness
+from meshswarm.ids import NodeId
+
+MAX_NODES = 20_000
+"""How many nodes are tracked. Reports of further ones are ignored."""
+
+LEFT_S = 1.0
+"""A manager that has been silent for this long counts as lost, with the sessions that it served."""
+
+MOVING_S = 2.0
+"""How long the nodes of a lost manager have to notice the loss and find another manager. Their
+silence counts from then on."""
+
+
+@frozen(kw_only=True)
+class HeardReport:
+    """The report of one manager to the others about the nodes that it hears."""
+
+    ages_ms: Mapping[NodeId, int]
+    """The time since this manager last heard each node directly."""
+    sessions: Mapping[NodeId, int]
+    """The nodes that have their session with this manager, with their incarnations."""
+    has_room: bool = True
+    """Whether the manager's disk has room for more of the log."""
+    doubts_ms: Mapping[NodeId, int] = Factory(dict)
+    """For each node to which a connection broke, the time since then."""
+    sequence: int = 0
+    """The number by which the leader acknowledges this report (`heartbeat_vouching`)."""
+
+
+class LastHeard:
+    """The evidence of one manager. Times are seconds of a monotonic clock given by the caller."""
+
+    def __init__(self, me: NodeId, now: float) -> None:
+        self._me = me
+        self._since = now
+        self._direct: dict[NodeId, float] = {}
+        self._indirect: dict[NodeId, float] = {}
+        self._served_by: dict[NodeId, NodeId] = {}
+        self._incarnations: dict[NodeId, int] = {}
+        self._with_room: set[NodeId] = set()
+        self._doubts: dict[NodeId, float] = {}
+
+    def note(self, node_id: NodeId, now: float) -> None:
+        """Note a message from this node itself."""
+        if node_id in self._direct or len(self._direct) < MAX_NODES:
+            self._direct[node_id] = now
+
+    def doubt(self, node_id: NodeId, now: float) -> None:
+        """Note that a connection to this node broke, which is a reason to ask about it."""
+        if node_id in self._doubts or len(self._doubts) < MAX_NODES:
+            self._doubts[node_id] = now
+
+    def report(
+        self,
+        sessions: Mapping[NodeId, int],
+        now: float,
+        *,
+        has_room: bool = True,
+        sequence: int = 0,
+    ) -> HeardReport:
+        """Return the report for the other managers."""
+        self._incarnations.update(sessions)
+        return HeardReport(
+            ages_ms={
+                node_id: int(1_000 * (now - at)) for node_id, at in sorted(self._direct.items())
+            },
+            sessions=dict(sessions),
+            has_room=has_room,
+            doubts_ms={n: int(1_000 * (now - at)) for n, at in sorted(self._doubts.items())},
+            sequence=sequence,
+        )
+
+    def merge(self, manager: NodeId, report: HeardReport, now: float) -> None:
+        """Add another manager's report."""
+        for node_id, age_ms in list(report.ages_ms.items())[:MAX_NODES]:
+            at = now - max(0, age_ms) / 1_000
+            self._indirect[node_id] = max(at, self._indirect.get(node_id, at))
+        for node_id, age_ms in list(report.doubts_ms.items())[:MAX_NODES]:
+            at = now - max(0, age_ms) / 1_000
+            self._doubts[node_id] = max(at, self._doubts.get(node_id, at))
+        if report.has_room:
+            self._with_room.add(manager)
+        else:
+            self._with_room.discard(manager)
+        served = {n: m for n, m in self._served_by.items() if m != manager}
+        sessions = dict(list(report.sessions.items())[:MAX_NODES])
+        self._served_by = served | dict.fromkeys(sessions, manager)
+        for node_id, incarnation in sessions.items():
+            self._incarnations[node_id] = max(incarnation, self._incarnations.get(node_id, 0))
+
+    def has_room(self, manager: NodeId) -> bool:
+        """Return whether the other manager's disk had room at its last report."""
+        return manager in self._with_room
+
+    def server_of(self, node_id: NodeId) -> NodeId | None:
+        """Return the other manager that serves this node's session, by its last report."""
+        return self._served_by.get(node_id)
+
+    def forget(self, keep: Iterable[NodeId]) -> None:
+        """Drop the evidence about all nodes but these."""
+        kept = set(keep)
+        for table in (self._direct, self._indirect, self._incarnations, self._doubts):
+            for node_id in table.keys() - kept:
+                del table[node_id]
+
+    def liveness(self, now: float, leading_since: float | None = None) -> Liveness:
+        """Return the evidence for the controllers. This node itself is never silent."""
+        latest = dict(self._indirect)
+        for node_id, at in self._direct.items():
+            latest[node_id] = max(at, latest.get(node_id, at))
+        latest[self._me] = now
+        for node_id, manager in self._served_by.items():
+            heard_at = latest.get(manager, now)
+            if now - heard_at >= LEFT_S and node_id != manager and node_id in latest:
+                latest[node_id] = max(latest[node_id], min(now, heard_at + MOVING_S))
+        return Liveness(
+            silent_ms={node_id: max(0, int(1_000 * (now - at))) for node_id, at in latest.items()},
+            observing_ms=int(1_000 * (now - self._since)),
+            incarnations=dict(self._incarnations),
+            doubted=frozenset(n for n, at in self._doubts.items() if at >= latest.get(n, now)),
+            leading_ms=0 if leading_since is None else int(1_000 * (now - leading_since)),
+        )

@@ -1,0 +1,360 @@
+"""Serve the sessions of agents. Any manager can serve a session, and a change of leader does not
+end it.
+
+A session is one stream: the agent registers, then gets its full set of assignments, and then every
+change. Heartbeats are separate messages. A manager that hears no leader and no quorum stops
+acknowledging heartbeats, so that its agents look for another manager.
+
+When a node falls silent, the leader does not wait for the next reports of the other managers. It
+asks them at once. Each of them requests a heartbeat from the node, if it can reach it, and reports
+whom it has heard.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+
+from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
+from meshswarm.cluster.agents.last_heard import HeardReport, LastHeard
+from meshswarm.cluster.agents.route_feed import RouteFeed
+from meshswarm.cluster.change_feed import Watch
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.keys.registry_logins import RegistryLogins
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId, Version
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.links import Link
+from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
+from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
+from meshswarm.mesh.shared_state import refused_twin
+from meshswarm.model.file import FileKind, FileUse
+from meshswarm.store.assignments import AssignmentChange, Encoder, SessionHello, Told
+from meshswarm.store.commands import RegisterNode
+from meshswarm.store.handlers.files import is_for
+
+log = logging.getLogger("meshswarm.sessions")
+
+OPEN, BEAT, BEAT_ACK, PROBE = "session.open", "session.beat", "session.beat_ack", "session.probe"
+HEARD, HEARD_ACK, ASK = "heard", "heard.ack", "heard.ask"
+FILE = "session.file"
+LIVES = "session.lives"
+REMOVAL = "session.removal"
+
+LIVES_S = 1.0
+"""How long a manager waits for a node's answer when another manager asks whether the node is
+alive."""
+
+MAX_ASKED = 100
+"""The most suspects that one question to the other managers names. The next question names the
+others."""
+
+ASK_AGAIN_S = 0.25
+"""The shortest time between two questions about suspects."""
+
+ANSWER_S = 0.05
+"""How long a manager collects the answers of suspects before it reports them to the manager that
+asked."""
+
+
+GATHER_S = 0.1
+"""The time between two changes that an agent gets. Changes in between are sent together."""
+
+
+class AgentSessions:
+    """Serves this manager's sessions, and exchanges reports about nodes with the other managers."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        proposals: Proposals,
+        endpoint: Endpoint,
+        heard: LastHeard,
+        awake_s: Callable[[], float],
+        managers: Callable[[], tuple[Peer, ...]],
+        settings: ClusterSettings,
+        vault: SecretEncryption,
+        epoch: Callable[[], int],
+    ) -> None:
+        self._driver = driver
+        self._proposals = proposals
+        self._endpoint = endpoint
+        self._heard = heard
+        self._awake_s = awake_s
+        self._managers = managers
+        self._settings = settings
+        self._vault = vault
+        self._epoch = epoch
+        self._turns = driver.hub.turns
+        self._serving: dict[NodeId, int] = {}
+        self._serving_peers: dict[NodeId, Peer] = {}
+        self._watches: dict[NodeId, Watch] = {}
+        """The event that wakes the session of each node."""
+        self._vouching = HeartbeatVouching(driver.core.id)
+        self._asked: dict[NodeId, Peer] = {}
+        """For each suspect, the manager that asked about it and gets a report as soon as the
+        suspect answers."""
+        self._askers: dict[NodeId, Peer] = {}
+        """The managers that get the next report, at most `ANSWER_S` from now."""
+        self._asked_at = -ASK_AGAIN_S
+        self.routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
+        self._logins = RegistryLogins(endpoint, lambda: driver.hub.view, vault, managers)
+        endpoint.on_stream(OPEN, self._serve, roles=NODES)
+        endpoint.on_call(FILE, self._give, roles=NODES)
+        endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
+        endpoint.on_call(REMOVAL, self._confirm_removal, roles={PeerRole.REMOVED})
+        endpoint.on_notify(BEAT, self._on_beat)
+        endpoint.on_notify(HEARD, self._on_heard, roles={PeerRole.MANAGER})
+        endpoint.on_notify(HEARD_ACK, self._on_heard_ack, roles={PeerRole.MANAGER})
+        endpoint.on_notify(ASK, self._on_ask, roles={PeerRole.MANAGER})
+
+    @property
+    def _others(self) -> tuple[Peer, ...]:
+        """The other managers."""
+        return tuple(peer for peer in self._managers() if peer.id != self._driver.core.id)
+
+    @property
+    def serving(self) -> frozenset[NodeId]:
+        """The nodes that have their session with this manager."""
+        return frozenset(self._serving)
+
+    def link_to(self, node_id: NodeId) -> Link | None:
+        """Return the link to a node with a session here; None for other nodes. This manager's own
+        agent needs no socket."""
+        peer = self._serving_peers.get(node_id)
+        if peer is not None and node_id == self._endpoint.id:
+            return self._endpoint.link(peer)
+        return self._endpoint.accepted(node_id) if peer is not None else None
+
+    async def run(self) -> None:
+        """Serve routes to agents, and report to the other managers, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.routes.run(), name="routes")
+            await self._keep_reporting()
+
+    async def _keep_reporting(self) -> None:
+        """Report to the other managers whom this one has heard, once in each heartbeat interval."""
+        while True:
+            self._heard.forget(self._driver.hub.view.nodes.keys() | self._serving.keys())
+            self._tell(self._others)
+            await asyncio.sleep(self._settings.beat_ms / 1_000)
+
+    def ask(self, suspects: Sequence[NodeId]) -> None:
+        """Ask the other managers whether they hear these nodes. Does nothing within `ASK_AGAIN_S`
+        of the last question."""
+        now = self._awake_s()
+        if not suspects or now < self._asked_at + ASK_AGAIN_S:
+            return
+        self._asked_at = now
+        asked = list(suspects[:MAX_ASKED])
+        self._probe(asked)
+        for peer in self._others:
+            self._endpoint.link(peer).notify(Lane.CONTROL, ASK, asked)
+
+    def _tell(self, peers: Iterable[Peer]) -> None:
+        """Report to these managers whom this one has heard."""
+        now = self._awake_s()
+        sequence = self._vouching.reporting(_loop_ms())
+        has_room = self._driver.has_room
+        report = codec.unstructure(
+            self._heard.report(self._serving, now, has_room=has_room, sequence=sequence)
+        )
+        for peer in peers:
+            self._endpoint.link(peer).notify(Lane.CONTROL, HEARD, report)
+
+    def _tell_soon(self, asker: Peer) -> None:
+        """Report to this manager after `ANSWER_S`, so that one report covers the answers of several
+        suspects."""
+        if not self._askers:
+            asyncio.get_running_loop().call_later(ANSWER_S, self._tell_askers)
+        self._askers[asker.id] = asker
+
+    def _tell_askers(self) -> None:
+        askers, self._askers = self._askers, {}
+        self._tell(askers.values())
+
+    def _probe(self, suspects: Iterable[NodeId]) -> None:
+        """Request a heartbeat now from the nodes that have their session with this manager."""
+        for node_id in suspects:
+            link = self.link_to(node_id)
+            if link is not None:
+                link.notify(Lane.CONTROL, PROBE)
+
+    # --- incoming messages --------------------------------------------------------------------
+
+    def _on_beat(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+        match body:
+            case [int() as incarnation, int() as sequence]:
+                pass
+            case _:
+                raise codec.Undecodable(f"not a beat: {body!r:.100}")
+        if self._serving.get(peer.id) != incarnation:
+            return
+        now, core = self._awake_s(), self._driver.core
+        self._heard.note(peer.id, now)
+        self._vouching.heard(peer.id, sequence, _loop_ms())
+        if peer.id not in self._driver.hub.view.nodes and peer.id in self._watches:
+            self._watches[peer.id].wake()  # to end the session, so that the node registers again
+        if (asker := self._asked.pop(peer.id, None)) is not None:
+            self._tell_soon(asker)
+        link = self.link_to(peer.id)
+        if link is not None and not core.is_disconnected:
+            vouched = self._vouching.vouched(peer.id, core.leader)
+            link.notify(Lane.CONTROL, BEAT_ACK, [sequence, vouched])
+
+    def _on_heard(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+        report = codec.structure(body, HeardReport, lenient=True)
+        now, core = self._awake_s(), self._driver.core
+        self._heard.note(peer.id, now)
+        self._heard.merge(peer.id, report, now)
+        if core.leader == core.id:
+            self._endpoint.link(peer).notify(Lane.CONTROL, HEARD_ACK, [report.sequence])
+
+    def _on_heard_ack(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+        match body:
+            case [int() as sequence]:
+                self._vouching.confirmed(peer.id, sequence)
+            case _:
+                raise codec.Undecodable(f"not the number of a report: {body!r:.100}")
+
+    def _on_ask(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+        """Answer a manager's question about suspects: report now, and again when the suspects
+        answer."""
+        if not isinstance(body, list) or not all(isinstance(one, str) for one in body):
+            raise codec.Undecodable(f"not a list of nodes: {body!r:.100}")
+        suspects = [NodeId(one) for one in body[:MAX_ASKED] if one in self._serving]
+        self._asked = dict.fromkeys(suspects, peer)
+        self._probe(suspects)
+        self._tell([peer])
+
+    # --- one session --------------------------------------------------------------------------
+
+    async def _serve(self, request: Request) -> AsyncIterator[Chunk]:
+        """Serve one agent's session until either side ends it."""
+        hello: SessionHello = codec.structure(request.body, SessionHello, lenient=True)
+        registration, peer = hello.registration, request.peer
+        if registration.node_id != peer.id:
+            raise Denied(f"{peer.name} opens a session for node {registration.node_id}")
+        await self._refuse_twin(peer, registration.incarnation)
+        await self._register(registration)
+        incarnation = registration.incarnation
+        self._serving[peer.id] = incarnation
+        self._serving_peers[peer.id] = peer
+        self._heard.note(peer.id, self._awake_s())
+        log.info("session opened node=%s incarnation=%d", peer.name, incarnation)
+        try:
+            # From an old view, the agent would be told to stop tasks that it has just got.
+            await self._proposals.read()
+            with self._driver.hub.watching_node(peer.id) as watch:
+                self._watches[peer.id] = watch
+                async for change in self._changes(peer.id, watch):
+                    yield Chunk(self._epoch() or None, in_parts(change))
+        finally:
+            if self._serving.get(peer.id) == incarnation:
+                del self._serving[peer.id], self._serving_peers[peer.id]
+                self._watches.pop(peer.id, None)
+                self._vouching.forget(peer.id)
+                self._heard.doubt(peer.id, self._awake_s())
+            log.info("session closed node=%s incarnation=%d", peer.name, incarnation)
+
+    async def _changes(self, node_id: NodeId, watch: Watch) -> AsyncIterator[bytes]:
+        """Yield all assignments of the node, then their changes, each as an encoded
+        `AssignmentChange`."""
+        told = Told(node_id)
+        yield await self._encoded(told.all_in_parts(watch.take()[0]))
+        while True:
+            await watch.wait()
+            if node_id not in self._driver.hub.view.nodes:
+                raise Unavailable("the cluster forgot this node while it was away")
+            change = await self._encoded(told.next_in_parts(*watch.take()))
+            if change:
+                yield change
+                await asyncio.sleep(GATHER_S)
+
+    async def _encoded(self, parts: Iterator[AssignmentChange]) -> bytes:
+        """Encode a change, one part in each turn of the event loop. Returns no bytes if it is
+        empty."""
+        encoder = Encoder()
+        await self._turns.next()
+        for part in parts:
+            encoder.add(part)
+            await self._turns.next()
+        return encoder.whole()
+
+    async def _refuse_twin(self, peer: Peer, incarnation: int) -> None:
+        """Raise `Conflict` if an older process of the node is alive and served by another
+        manager."""
+        node = self._driver.hub.view.nodes.get(peer.id)
+        server = self._heard.server_of(peer.id)
+        others = (other for other in self._others if other.id not in (peer.id, self._endpoint.id))
+        manager = next((other for other in others if other.id == server), None)
+        if node is None or manager is None or node.incarnation >= incarnation:
+            return
+        try:
+            link = self._endpoint.link(manager)
+            asked = [peer.id, incarnation]
+            reply = await link.call(Lane.CONTROL, LIVES, asked, timeout_s=2 * LIVES_S)
+        except MeshswarmError as error:  # then that manager does not serve it either
+            log.info("cannot ask %s whether %s lives: %s", manager.name, peer.name, error.message)
+            return
+        if reply.body is True:
+            self._endpoint.refuse(peer.id, node.incarnation)
+            raise refused_twin(peer.name, manager.name)
+
+    async def _lives(self, request: Request) -> Reply:
+        """Return whether an older process of the node has its session here and answers. The new
+        process does not count, although it may have tried this manager first."""
+        match request.body:
+            case [str() as node_id, int() as incarnation]:
+                served = self._serving.get(NodeId(node_id), incarnation)
+                is_older = served < incarnation
+                return Reply(is_older and await self._endpoint.lives(NodeId(node_id), LIVES_S))
+            case str() as node_id:  # a manager of an earlier release asks
+                return Reply(await self._endpoint.lives(NodeId(node_id), LIVES_S))
+            case _:
+                raise Invalid("the request must name a node")
+
+    async def _confirm_removal(self, request: Request) -> Reply:
+        """Confirm that a node was removed, and name the epoch of the state that says so."""
+        member = self._driver.hub.view.members.get(request.peer.id)
+        if member is None or not member.is_removed:
+            raise Unavailable("this manager does not know of the removal")
+        return Reply(self._epoch())
+
+    async def _give(self, request: Request) -> Reply:
+        """Return the content of a config or secret, if a task of the requesting node uses it."""
+        match request.body:
+            case [("config" | "secret") as kind, str() as name, int() as version]:
+                pass
+            case _:
+                raise Invalid("the request must have the kind, name and version of a file")
+        use = FileUse(kind=FileKind(kind), source=name, target="", version=Version(version))
+        view = self._driver.hub.view
+        if not is_for(view, request.peer.id, use):
+            raise Denied(f"no task of {request.peer.name} uses {kind} {name}")
+        content = view.content(use)
+        if content is None:
+            raise NotFound(f"{kind} {name} was removed")
+        return Reply(None, (self._vault.opened(content),))
+
+    async def _register(self, registration: RegisterNode) -> None:
+        """Write the node's row unless it is up to date. Raises the error with which the cluster
+        refuses the registration."""
+        node = self._driver.hub.view.nodes.get(registration.node_id)
+        if (
+            node is None
+            or node.incarnation != registration.incarnation
+            or node.name != registration.name
+            or node.address != registration.address
+            or node.description != registration.description
+        ):
+            await self._proposals.propose(registration)
+
+
+def _loop_ms() -> int:
+    """Return the event loop's time in ms. Unlike `AwakeClock`, it includes the time when this
+    process was not awake."""
+    return int(1_000 * asyncio.get_running_loop().time())

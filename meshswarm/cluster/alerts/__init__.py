@@ -1,1 +1,0 @@
-"""Store alerts and deliver their notifications. `control.alerts` decides which alerts fire."""

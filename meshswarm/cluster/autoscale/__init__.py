@@ -1,1 +1,0 @@
-"""Collect measures on the leader, and take the steps that `control.autoscale` decides."""

@@ -1,0 +1,1 @@
+"""Answer clients, and check what each of them may do."""

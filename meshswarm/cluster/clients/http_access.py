@@ -1,0 +1,80 @@
+"""Answer the calls with which clients get and end their credentials for HTTP.
+
+These are calls instead of proposals, because every client may use them for itself, even one that
+may change nothing else. Only admins may use them for other clients.
+"""
+
+import asyncio
+import importlib
+from typing import TYPE_CHECKING, TypeVar
+
+from meshswarm.cluster.change_feed import ChangeFeed
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.errors import Invalid, Unavailable
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.access import AccessRole, Need, check_role
+from meshswarm.store.commands import encode_command
+from meshswarm.store.topics.credentials import EndCredentials, PutCredential
+from meshswarm.store.view import Table
+
+if TYPE_CHECKING:
+    from meshswarm.cluster.clients.http_authority import Authority
+
+C = TypeVar("C", PutCredential, EndCredentials)
+
+PUT, END, SIGN = "credential.put", "credential.end", "credential.sign"
+
+FOR_OTHERS = Need(AccessRole.ADMIN, "changing the credentials of another client")
+
+
+class HttpAccess:
+    """A part of each manager."""
+
+    def __init__(
+        self, feed: ChangeFeed, proposals: Proposals, vault: SecretEncryption, endpoint: Endpoint
+    ) -> None:
+        self._feed = feed
+        self._proposals = proposals
+        self._vault = vault
+        self._authority: Authority | None = None
+        endpoint.on_call(PUT, lambda asked: self._change(asked, PutCredential), {PeerRole.CLIENT})
+        endpoint.on_call(END, lambda asked: self._change(asked, EndCredentials), {PeerRole.CLIENT})
+        endpoint.on_call(SIGN, self._sign, {PeerRole.CLIENT})
+
+    async def authority(self) -> "Authority":
+        """Return the cluster's certificate authority. Raises `Unavailable` without its key."""
+        if self._authority is None:
+            seed = await self._vault.derived(b"http authority")
+            name = "meshswarm.cluster.clients.http_authority"  # its library takes long to load
+            module = await asyncio.to_thread(importlib.import_module, name)
+            self._authority = module.Authority(seed)
+        return self._authority
+
+    async def _change(self, request: Request, kind: type[C]) -> Reply:
+        """Carry out the command in the caller's name, and answer with its effects."""
+        command, caller = codec.structure(request.body, kind), request.peer
+        if command.member_id != caller.id:
+            check_role(caller.name, caller.access, FOR_OTHERS)
+        elif caller.id not in self._feed.view.members:  # in the first second of a cluster
+            self._feed.wake(Table.MEMBERS)  # the leader then adds the clients of its settings file
+            raise Unavailable(f"the leader has not added the client {caller.name} to the state yet")
+        outcome = await self._proposals.submit(encode_command(command), None, caller.name)
+        if outcome.error is not None:
+            raise outcome.error
+        return Reply([list(effect) for effect in outcome.effects])
+
+    async def _sign(self, request: Request) -> Reply:
+        """Answer with a client certificate and the authority's, in PEM.
+
+        The certificate opens nothing until its digest is a credential, and its name has no effect.
+        """
+        match request.body:
+            case [str() as name, bytes() as public_key]:
+                authority = await self.authority()
+                return Reply([authority.for_client(name, public_key), authority.pem])
+            case _:
+                raise Invalid("a certificate needs a name and a public key")

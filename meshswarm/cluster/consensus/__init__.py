@@ -1,0 +1,1 @@
+"""Drive Raft: get commands into the log, apply them, and compare the managers' states."""

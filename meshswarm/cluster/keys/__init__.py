@@ -1,0 +1,1 @@
+"""Keep a manager's data and the cluster's secrets encrypted."""

@@ -1,0 +1,238 @@
+"""Keep this manager's data encrypted, and locked as long as the cluster is.
+
+A data key is replaced when it is old, and when the cluster is locked or gets another unlock key.
+The managers of a locked cluster keep the unlock key in memory and give it to each other, so that
+new managers can be locked too. It is on no disk and not in the log.
+
+A manager that was upgraded from a release without encryption begins to encrypt once all managers
+run the new release. Until then, its host can go back to the earlier one.
+"""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.journal.journal import Journal
+from meshswarm.cluster.journal.recovery import KEYS
+from meshswarm.cluster.keys.unlocking_clients import Admin, admins_of, save
+from meshswarm.cluster.members.membership import Membership
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.formats.encryption.key_file import KeyFile, read_record, wrapping_key
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Lane, PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.store.commands import encode_command
+from meshswarm.store.topics.locks import LockCluster
+from meshswarm.store.versions import WITH_ENCRYPTION, behind
+from meshswarm.store.view import Table
+
+log = logging.getLogger("meshswarm.cluster")
+
+LOCK, UNLOCK_KEY = "lock", "lock.key"
+"""The call with which a client locks the cluster, and that of managers for the unlock key."""
+
+UNLOCK_KEY_BYTES = 32
+
+MAX_AGE_MS = 30 * 24 * 3_600_000
+"""After this time a data key is replaced."""
+
+LOOK_S = 3_600.0
+"""The time between two checks of the data key's age."""
+
+RETRY_S = 5.0
+"""The pause before the next attempt, and between two checks of whether encryption can begin."""
+
+ASK_S = 2.0
+"""How long another manager may take to answer."""
+
+
+def key_id_of(unlock_key: bytes) -> str:
+    """Return the id of an unlock key, as the state names it."""
+    return wrapping_key(unlock_key).id.hex()
+
+
+def wrapping_for(directory: Path, own: DataKey, unlock_key: bytes | None) -> DataKey | None:
+    """Return the key that opens the data keys in a journal's directory.
+
+    If the manager was locked, this key follows from the unlock key. Otherwise it is `own`, which
+    follows from the node's key file. Returns None if the unlock key is missing or wrong. Raises
+    `Corrupt`.
+    """
+    record = read_record(directory / KEYS)
+    if record is None or not record.is_locked:
+        return own
+    wrapping = own if unlock_key is None else wrapping_key(unlock_key)
+    return wrapping if wrapping.id == record.wrapped_by else None
+
+
+class DataProtection:
+    """Follows the lock in the state, and renews data keys.
+
+    `own` follows from the node's key file. `unlock_key` is the one with which this manager was
+    started, if it was locked.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        journal: Journal,
+        proposals: Proposals,
+        endpoint: Endpoint,
+        membership: Membership,
+        own: DataKey,
+        unlock_key: bytes | None = None,
+    ) -> None:
+        self._driver = driver
+        self._journal = journal
+        self._proposals = proposals
+        self._endpoint = endpoint
+        self._membership = membership
+        self._own = own
+        self._unlock_keys: dict[str, bytes] = {}
+        """By id: the present one, and one with which a client is about to lock the cluster."""
+        self._offered = ""
+        """The id of the newest key from a client, until this manager is locked with it."""
+        self._saved: tuple[Admin, ...] | None = None
+        if unlock_key is not None:
+            self._unlock_keys[key_id_of(unlock_key)] = unlock_key
+        endpoint.on_call(LOCK, self._lock, roles={PeerRole.CLIENT})
+        endpoint.on_call(UNLOCK_KEY, self._give, roles={PeerRole.MANAGER})
+
+    @property
+    def needs_key(self) -> str | None:
+        """The id of the unlock key that this manager will need after a restart; None if it starts
+        by itself."""
+        keys = self._journal.keys
+        return keys.wrapped_by.hex() if keys is not None and keys.is_locked else None
+
+    @property
+    def unlock_key(self) -> bytes | None:
+        """The unlock key that this manager will need after a restart."""
+        return self._unlock_keys.get(self.needs_key or "")
+
+    # --- clients and managers -------------------------------------------------------------------
+
+    async def _lock(self, request: Request) -> Reply:
+        """Lock the cluster with a key that the client has made. This may be repeated."""
+        match request.body, request.payloads:
+            case {"rotate": bool() as rotates}, (bytes() as unlock_key,) if (
+                len(unlock_key) == UNLOCK_KEY_BYTES
+            ):
+                pass
+            case _:
+                raise Invalid("a request to lock the cluster must have `rotate` and a new key")
+        key_id = key_id_of(unlock_key)
+        present = next(iter((await self._proposals.read()).cluster_locks), "")
+        if rotates and not present:
+            raise Conflict(
+                "the cluster is not locked, so there is no key to replace",
+                hint="meshswarm cluster lock",
+            )
+        known = {present: self._unlock_keys[present]} if present in self._unlock_keys else {}
+        self._unlock_keys = {**known, key_id: unlock_key}
+        self._offered = key_id
+        command = LockCluster(key_id=key_id, replaces=present if rotates else "")
+        name = request.peer.name
+        outcome = await self._proposals.submit(encode_command(command), None, name)
+        if outcome.error is not None:
+            raise outcome.error
+        return Reply(key_id)
+
+    async def _give(self, request: Request) -> Reply:
+        """Give another manager the unlock key."""
+        unlock_key = self._unlock_keys.get(request.body) if isinstance(request.body, str) else None
+        if unlock_key is None:
+            raise NotFound("this manager does not have that unlock key")
+        return Reply(None, (unlock_key,))
+
+    async def found(self, key_id: str) -> bytes:
+        """Return the unlock key with this id. Raises `Unavailable` if no manager has it."""
+        if key_id in self._unlock_keys:
+            return self._unlock_keys[key_id]
+        for peer in self._membership.managers:
+            if peer.id == self._endpoint.id:
+                continue
+            with suppress(MeshswarmError):  # then another one has it
+                link = self._endpoint.link(peer)
+                reply = await link.call(Lane.CONTROL, UNLOCK_KEY, key_id, timeout_s=ASK_S)
+                for unlock_key in reply.payloads:
+                    if key_id_of(unlock_key) == key_id:
+                        return unlock_key
+        raise Unavailable(
+            "the cluster is locked, but no manager has the unlock key yet",
+            hint="if this lasts: meshswarm cluster lock --rotate",
+        )
+
+    # --- this manager's files -------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Protect the data until cancelled."""
+        if self._journal.keys is None:
+            return
+        with self._driver.hub.watching(frozenset({Table.CLUSTER_LOCKS, Table.MEMBERS})) as watch:
+            while True:
+                watch.take()
+                pause_s = await self._tried(self._journal.keys)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s):
+                        await watch.wait()
+
+    async def _tried(self, keys: KeyFile) -> float:
+        """Carry out the due steps, and return the time until the next look."""
+        try:
+            view = await self._proposals.read()  # an old view may lack the lock
+        except Unavailable as error:  # such as on a node that becomes a worker
+            log.debug("whether the cluster is locked is not known yet: %s", error.message)
+            return RETRY_S
+        try:
+            ids = [peer.id for peer in self._membership.managers]
+            if (
+                self._driver.core.id not in view.nodes
+                or behind(view, ids, WITH_ENCRYPTION) is not None
+            ):
+                return RETRY_S
+            self._membership.note_lock(is_locked=bool(view.cluster_locks))
+            await self._follow_lock(next(iter(view.cluster_locks), None), keys)
+            await self._save_admins()
+            now_ms = _now_ms()
+            if now_ms - keys.made_at_ms > MAX_AGE_MS:
+                await asyncio.to_thread(keys.renew, now_ms)
+                log.info("a new data key replaces the one of the last month")
+            await self._journal.encrypt_anew()
+        except (Unavailable, OSError) as error:  # the old files and keys are still in use
+            log.warning("cannot renew the encryption of the log: %s", error)
+            return RETRY_S
+        return LOOK_S
+
+    async def _follow_lock(self, wanted: str | None, keys: KeyFile) -> None:
+        """Encrypt the data keys as the state demands."""
+        if wanted == self.needs_key:
+            return
+        if wanted is None:
+            await asyncio.to_thread(keys.unlock, self._own)
+            log.info("unlocked: this manager starts without a key again")
+        else:
+            unlock_key = await self.found(wanted)
+            await asyncio.to_thread(keys.lock, wrapping_key(unlock_key), _now_ms())
+            self._unlock_keys[wanted] = unlock_key
+            log.info("locked: after a restart, this manager waits for `meshswarm cluster unlock`")
+        # A client may have brought the next key meanwhile, and no other manager has that yet.
+        self._offered = "" if self._offered == wanted else self._offered
+        needed = (wanted, self._offered)
+        self._unlock_keys = {k: key for k, key in self._unlock_keys.items() if k in needed}
+
+    async def _save_admins(self) -> None:
+        """Save the clients that may unlock this manager, if it is locked."""
+        admins = admins_of(self._membership.allowed)
+        if self.needs_key is not None and admins != self._saved:
+            await asyncio.to_thread(save, self._journal.directory, admins)
+            self._saved = admins
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,68 @@
+"""Open the cluster's logins for the nodes that need them.
+
+*Invariant:* A worker gets a login only while it has a task with an image of that registry. If no
+manager has an engine, so does the worker that resolves a tag for a deploy. Clients get none.
+"""
+
+from collections.abc import Callable
+
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.errors import Invalid, Unavailable
+from meshswarm.ids import NodeId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import NodeLink
+from meshswarm.mesh.peers import NODES, Peer, PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.registry import ASK_S, DIGEST, LOGIN, RESOLVE, registry_of, sealed_name
+from meshswarm.store.lookups.registries import engine_nodes, pulls_from
+from meshswarm.store.view import View
+
+
+class RegistryLogins:
+    """Registers a manager's calls about registries."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        view: Callable[[], View],
+        vault: SecretEncryption,
+        managers: Callable[[], tuple[Peer, ...]],
+    ) -> None:
+        self._endpoint = endpoint
+        self._view = view
+        self._vault = vault
+        self._managers = managers
+        endpoint.on_call(LOGIN, self._give, roles=NODES)
+        endpoint.on_call(RESOLVE, self._resolve, roles={PeerRole.CLIENT, PeerRole.MANAGER})
+
+    async def _give(self, request: Request) -> Reply:
+        """Return the login for a registry, if there is one and the node pulls from there."""
+        host, view = request.body, self._view()
+        if not isinstance(host, str):
+            raise Invalid("the request must name a registry")
+        is_due = host in view.registry_logins and pulls_from(view, request.peer.id, host)
+        return Reply(None, self._opened(view, host) if is_due else ())
+
+    async def _resolve(self, request: Request) -> Reply:
+        """Let a node ask a registry for the digest of a tag, with the login if it may have it."""
+        match request.body:
+            case {"node": str() as node, "image": str() as image}:
+                node_id, host, view = NodeId(node), registry_of(image), self._view()
+            case _:
+                raise Invalid("the request must name a node and an image")
+        managers = {peer.id: peer for peer in self._managers()}
+        me = managers.get(self._endpoint.id)
+        if me is None:
+            raise Unavailable("this node is no longer a manager")
+        is_due = host in view.registry_logins and (
+            node_id in managers
+            or pulls_from(view, node_id, host)
+            or not any(one.id in managers for one in engine_nodes(view))
+        )
+        login = self._opened(view, host) if is_due else ()
+        link = NodeLink(node_id, self._endpoint.link(me))
+        return await link.call(DIGEST, image, login, timeout_s=2 * ASK_S)
+
+    def _opened(self, view: View, host: str) -> tuple[bytes]:
+        row = view.registry_logins[host]
+        return (self._vault.unsealed(sealed_name(host), row.sealed, row.key_id),)

@@ -1,0 +1,1 @@
+"""Let nodes join, change their roles, upgrade and leave, and recover a lost majority."""

@@ -1,0 +1,128 @@
+"""Let hosts with a join token become members."""
+
+import asyncio
+import hmac
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.members import first_tokens
+from meshswarm.cluster.members.membership import Membership
+from meshswarm.cluster.members.rosters import roster_of
+from meshswarm.errors import Conflict, Denied, Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import ClusterId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import NODES, PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest, digest_of
+from meshswarm.model.member import MemberRole
+from meshswarm.model.roster import Roster
+from meshswarm.store.topics.members import JoinCluster, NewMember
+from meshswarm.store.view import View
+
+log = logging.getLogger("meshswarm.cluster")
+
+PAUSE_S = 0.2
+"""The pause between two attempts to create the first tokens."""
+
+LOOK_S = 60.0
+"""The longest pause between two looks at tokens that expire: the host's clock may be set."""
+
+
+class Joining:
+    """Answers hosts that ask to join, while there is a valid token."""
+
+    def __init__(
+        self,
+        cluster_id: ClusterId,
+        cluster_name: str,
+        driver: Driver,
+        proposals: Proposals,
+        membership: Membership,
+        endpoint: Endpoint,
+    ) -> None:
+        self._cluster_id, self._cluster_name = cluster_id, cluster_name
+        self._driver = driver
+        self._proposals = proposals
+        self._membership = membership
+        self._endpoint = endpoint
+        self._entry_ms = -1
+        """The log time of the last entry that `admit` has seen."""
+        self._entry_seen_ms = 0
+        """When `admit` first saw that entry, by the clock of the event loop."""
+        # A node that has joined already repeats its request if the answer was lost.
+        endpoint.on_call(JOIN, self._join, roles=NODES | {PeerRole.JOINER})
+
+    async def create_first_tokens(self, data_dir: Path) -> None:
+        """Create the tokens that `cluster init` has printed, as soon as a leader is there."""
+        commands = first_tokens.load(data_dir)
+        while commands:
+            try:
+                for command in commands:
+                    with suppress(Conflict):  # an earlier attempt created it
+                        await self._proposals.propose(command)
+            except Unavailable:
+                await asyncio.sleep(PAUSE_S)
+            else:
+                first_tokens.forget(data_dir)
+                return
+
+    def admit(self, view: View) -> float | None:
+        """Let unknown keys connect only while there is a token with which they could join.
+
+        Return the seconds after which to call again, or None if time changes nothing.
+        """
+        now_ms, tokens = self._now_ms(view), tuple(view.join_tokens.values())
+        self._endpoint.admit_joiners(any(token.is_valid(now_ms) for token in tokens))
+        # Only the log's time is final: a host's clock that is ahead may be corrected.
+        unspent = (token for token in tokens if token.is_valid(view.clock_ms))
+        ends_ms = [token.expires_at_ms for token in unspent if token.expires_at_ms is not None]
+        if not ends_ms:
+            return None
+        left_s = (max(ends_ms) - now_ms) / 1_000
+        return left_s if 0 < left_s < LOOK_S else LOOK_S
+
+    def _now_ms(self, view: View) -> int:
+        """Estimate the log time, which the view has only as of its last entry.
+
+        `Proposals.log_time_ms` is for leaders: it never goes back, so a follower would keep a wrong
+        time of its host and write it to the log once it leads.
+        """
+        running_ms = int(1_000 * asyncio.get_running_loop().time())
+        if view.clock_ms != self._entry_ms:
+            self._entry_ms, self._entry_seen_ms = view.clock_ms, running_ms
+        went_on_ms = self._entry_ms + running_ms - self._entry_seen_ms
+        return max(went_on_ms, self._proposals.host_time_ms())
+
+    async def _join(self, request: Request) -> Reply:
+        asked: JoinRequest = codec.structure(request.body, JoinRequest, lenient=True)
+        token = (await self._proposals.read()).join_tokens.get(asked.token_id)
+        if token is None or not hmac.compare_digest(token.digest, digest_of(asked.secret)):
+            raise Denied(
+                "no such join token: it was revoked, or belongs to another cluster",
+                hint="`meshswarm cluster token create`, on a host that uses the cluster, prints a "
+                "new one",
+            )
+        member = NewMember(
+            id=request.peer.id,
+            name=asked.name,
+            role=MemberRole(token.role.value),
+            public_key=request.peer.public_key,
+            address=asked.address,
+        )
+        await self._proposals.propose(JoinCluster(token_id=token.id, member=member))
+        log.info("%s joined the cluster with token %s", asked.name, token.id)
+        answer = JoinAnswer(
+            cluster_id=self._cluster_id,
+            cluster_name=self._cluster_name,
+            roster=Roster(
+                role=token.role,
+                managers=roster_of(self._membership, request.peer.id).managers,
+                founders=self._membership.founders,
+                as_of=self._membership.as_of,
+            ),
+        )
+        return Reply(None, (codec.encode(answer),))

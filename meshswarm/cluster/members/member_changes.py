@@ -1,0 +1,216 @@
+"""Make Raft's membership follow the members in the replicated state.
+
+The leader adds the nodes and clients of its settings file to the state, lets new managers learn the
+log and then vote, removes those that leave, and forgets dead workers. All of this is derived from
+the state at every step, so a new leader continues where the last one stopped.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.members.membership import Membership
+from meshswarm.control.nodes.events import forgets
+from meshswarm.control.nodes.forgotten_nodes import forgettable
+from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.nodes.lost_tasks import borne_ms
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.ids import NodeId
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState
+from meshswarm.store.commands import Simple
+from meshswarm.store.topics.members import FinishRemoval, ImportMembers, NewMember, SetMemberAddress
+from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.view import Table, View
+
+log = logging.getLogger("meshswarm.cluster")
+
+LOOK_S = 0.1
+"""The time between two steps while something is to change."""
+
+TOGETHER_S = 0.02
+"""How long to wait for further changes of members, which are then handled together."""
+
+REST_S = 1.0
+"""The time between two looks at members that are as they should be."""
+
+AGAIN_S = 30.0
+"""The time before a command that had no effect is proposed again."""
+
+
+def changes(members: Mapping[NodeId, Member], conf: ConfState) -> Iterator[ConfChange]:
+    """Yield the changes that bring Raft's membership closer to the members, most urgent first.
+
+    New managers are added before others are removed, so that there are enough voters at each step.
+    Only one change can be under way, and Raft may refuse it for the moment.
+    """
+    rows = sorted(members.values(), key=lambda member: member.id)
+    wanted = [row for row in rows if _is_wanted(row)]
+    for row in wanted:
+        if row.id in conf.learners:
+            yield ConfChange(ConfChangeKind.ADD_VOTER, row.id)
+    for row in wanted:
+        if row.id not in conf.members and row.id not in conf.removed:
+            yield ConfChange(ConfChangeKind.ADD_LEARNER, row.id)
+    for row in rows:
+        if _is_wanted(row) or row.id not in conf.members:
+            continue
+        if row.is_removed:
+            yield ConfChange(ConfChangeKind.REMOVE, row.id)
+        elif row.id in conf.voters:
+            yield ConfChange(ConfChangeKind.DEMOTE, row.id)
+        else:
+            yield ConfChange(ConfChangeKind.DISMISS, row.id)
+
+
+def gone(view: View, conf: ConfState, policy: LivenessPolicy, now_ms: int = 0) -> Iterator[NodeId]:
+    """Yield the leaving members that nothing needs any more. `now_ms` is the log time.
+
+    That is so if their node is down, or if it is a worker and its tasks run elsewhere. Managers
+    leave Raft first, since the others may need their votes until then. They also become workers
+    first, or they would not learn that they were removed.
+    """
+    now_ms = max(now_ms, view.clock_ms)
+    for member in view.members.values():
+        if not member.leaves or member.id in conf.members:
+            continue
+        node = view.nodes.get(member.id)
+        is_late = member.leaves_by_ms is not None and member.leaves_by_ms <= now_ms
+        is_idle = is_late or not any(task.is_live for task in view.tasks_on(member.id))
+        is_down = node is None or node.state is NodeState.DOWN
+        is_worker = node is not None and node.role is NodeRole.WORKER
+        is_needed = not (is_down or (is_idle and (is_worker or is_late)))
+        if not is_needed and not _may_run_on(view, member, policy, now_ms):
+            yield member.id
+
+
+def _may_run_on(view: View, member: Member, policy: LivenessPolicy, now_ms: int) -> bool:
+    """Return whether a task with `stop_after` may still run on a leaving node.
+
+    Without the node's row, such a task would be replaced at once, and its slot would run twice. So
+    the row stays until the task has ended, or until its agent must have stopped it.
+    """
+    silent_ms = now_ms - (member.leaves_by_ms or 0)
+    specs = (
+        view.spec_of(task).task
+        for task in view.tasks_on(member.id)
+        if not task.status.state.is_terminal
+    )
+    return any(
+        spec.stop_after_s is not None and silent_ms < borne_ms(spec, policy) for spec in specs
+    )
+
+
+def moves(view: View, moved: Mapping[NodeId, str]) -> Iterator[tuple[NodeId, str]]:
+    """Yield the nodes whose address has changed, with the new address.
+
+    It comes from `moved`, the changes in this manager's settings file, or else from the node
+    itself.
+    """
+    for member in view.members.values():
+        node = view.nodes.get(member.id)
+        address = moved.get(member.id) or (node.address if node is not None else "")
+        if address and address != member.address and not member.is_removed:
+            yield member.id, address
+
+
+def _is_wanted(member: Member) -> bool:
+    return member.role is MemberRole.MANAGER and not (member.leaves or member.is_removed)
+
+
+class MemberChanges:
+    """Carries out the changes, while this manager leads."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        proposals: Proposals,
+        membership: Membership,
+        liveness: LivenessPolicy,
+        forget_ms: int = 0,
+    ) -> None:
+        self._driver = driver
+        self._proposals = proposals
+        self._membership = membership
+        self._liveness = liveness
+        self._forget_ms = forget_ms
+        """After how much time dead workers are forgotten; 0 for never."""
+        self._proposed: dict[Simple, float] = {}
+        """When each command was proposed last."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        with self._driver.hub.watching(frozenset({Table.MEMBERS})) as watch:
+            while True:
+                watch.take()
+                is_busy = self._driver.core.leads and await self._look()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_S if is_busy else REST_S):
+                        await watch.wait()
+                await asyncio.sleep(TOGETHER_S)
+
+    async def _look(self) -> bool:
+        """Do the next thing, and return whether to look again soon."""
+        try:
+            return await self._step()
+        except MeshswarmError as error:  # the next look tries again
+            log.info("the members are not as they should be yet: %s", error.message)
+            return True
+
+    async def _step(self) -> bool:
+        """Do the next thing. Returns whether there may be more to do."""
+        view, conf = self._driver.hub.view, self._driver.core.status().conf
+        unknown = self._membership.unknown_to(view.members)
+        if unknown:
+            rows = tuple(
+                NewMember(
+                    id=peer.id,
+                    name=peer.name,
+                    role=MemberRole(peer.role.value),
+                    public_key=peer.public_key,
+                    address=peer.address or "",
+                    access=peer.access,
+                )
+                for peer in unknown
+            )
+            await self._propose(ImportMembers(members=rows))
+        for node_id, address in moves(view, self._membership.moved):
+            await self._propose(SetMemberAddress(node_id=node_id, address=address))
+        now_ms = self._proposals.log_time_ms()
+        for node_id in gone(view, conf, self._liveness, now_ms):
+            await self._propose(FinishRemoval(node_id=node_id))
+        for node in forgettable(view, self._forget_ms, now_ms):
+            await self._propose(forgets(self._driver.core.id, node, self._forget_ms))
+            await self._propose(ForgetNode(node_id=node.id))
+        wanted = list(changes(view.members, conf))
+        for change in wanted:
+            if await self._change(change):
+                break
+        return bool(wanted)
+
+    async def _propose(self, command: Simple) -> None:
+        """Append the command, but not again within `AGAIN_S`: the state may refuse it."""
+        now = asyncio.get_running_loop().time()
+        self._proposed = {one: at for one, at in self._proposed.items() if now - at < AGAIN_S}
+        if command not in self._proposed:
+            await self._proposals.append_own(command)
+            self._proposed[command] = now
+
+    async def _change(self, change: ConfChange) -> bool:
+        """Begin one change. Returns False if Raft refuses it for now."""
+        own = self._driver.core.id
+        if change.node == own:  # another manager removes this one, once it leads
+            leader, _ = await self._proposals.hand_over_here(None)
+            log.info("handed leadership over before leaving it for good leader=%s", leader)
+            return True
+        try:
+            self._driver.change_members(change)
+        except Unavailable as error:
+            log.debug("%s %s must wait: %s", change.kind.value, change.node, error.message)
+            return False
+        log.info("changing the managers: %s %s", change.kind.value, change.node)
+        return True

@@ -1,0 +1,47 @@
+"""Keep a manager of the newest release as leader while hosts are upgraded one by one.
+
+A leader of an earlier release does not know announced restarts. It takes a restarting node for a
+lost one, and replaces its tasks after a few seconds.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.errors import MeshswarmError
+from meshswarm.ids import NodeId
+from meshswarm.store.versions import WITH_RESTARTS, behind, is_earlier
+from meshswarm.store.view import View
+
+log = logging.getLogger("meshswarm.cluster")
+
+LOOK_S = 1.0
+"""The time between two checks of the leader."""
+
+
+def takes_over(view: View, own: NodeId, leader: NodeId | None) -> bool:
+    """Return whether this manager should lead in place of the present leader."""
+    leading, row = view.nodes.get(leader or NodeId("")), view.nodes.get(own)
+    if leading is None or row is None or leader == own:
+        return False
+    return is_earlier(leading, WITH_RESTARTS) and not is_earlier(row, WITH_RESTARTS)
+
+
+async def lead_upgrade(
+    driver: Driver, proposals: Proposals, managers: Callable[[], Iterable[NodeId]]
+) -> None:
+    """Take over from leaders of an earlier release, until all managers are upgraded."""
+    while True:
+        view, own = driver.hub.view, driver.core.id
+        if own in view.nodes and behind(view, managers(), WITH_RESTARTS) is None:
+            return
+        if takes_over(view, own, driver.core.leader):
+            try:
+                await proposals.hand_over(own)
+            except MeshswarmError as error:
+                log.info("the leader does not hand over yet: %s", error.message)
+            else:
+                log.info("leading while managers of an earlier release are upgraded")
+        await asyncio.sleep(LOOK_S)

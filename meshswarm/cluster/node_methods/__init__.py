@@ -1,1 +1,0 @@
-"""List who may call which method of another node's agent. One module for each topic."""

@@ -1,0 +1,1 @@
+"""Convert the checked attributes to the model. Each module handles one topic."""

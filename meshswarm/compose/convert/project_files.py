@@ -1,0 +1,362 @@
+"""Pack the files of a project that services mount by relative paths, and send them to the cluster.
+
+Other hosts do not have these files, so the cluster keeps them as configs: a file as it is, and a
+folder as a tar archive. Content that services only read is part of them, so new content is a new
+revision. A folder that a service may write becomes a volume, which is filled with the content while
+it is empty. All services that mount the folder have this volume.
+"""
+
+import hashlib
+import io
+import posixpath
+import re
+import tarfile
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
+
+from attrs import evolve, field, frozen
+
+from meshswarm.compose.attributes.located_value import Cursor, Section
+from meshswarm.compose.convert.files import MAX_BYTES, Content
+from meshswarm.compose.convert.mounts import is_of_project
+from meshswarm.compose.diagnostics import Unfit
+from meshswarm.compose.source.assembly import Read
+from meshswarm.model.file import FileForm, FileKind, FileUse
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import Mount, MountKind
+
+MAX_FILE_BYTES = 1 << 20
+"""The largest size of a single file."""
+
+MAX_ALL_BYTES = 16 << 20
+"""The largest size of all files of one project."""
+
+MAX_ENTRIES = 5_000
+"""The largest number of files, folders and links in one folder."""
+
+PATH_LABEL = "io.meshswarm.path"
+"""The label of a config with the path of its file in the project."""
+
+_PIECE = MAX_BYTES[FileKind.CONFIG]
+_WAYS_OUT = "bring it in an image or a volume, or write the absolute path that it has on the nodes"
+
+
+class EntryKind(Enum):
+    """The kind of a path in the project."""
+
+    FILE = "file"
+    FOLDER = "folder"
+    LINK = "link"
+    OTHER = "other"
+
+
+@frozen(kw_only=True)
+class Entry:
+    """A file, folder or link in a folder, or the listed path itself, whose `path` is empty."""
+
+    path: str = ""
+    """The path relative to the folder."""
+    kind: EntryKind
+    size: int = 0
+    is_executable: bool = False
+    mode: int = field(default=0o755, eq=False)
+    """The permission bits. Like the owner, they matter only in folders that a service may write."""
+    owner: tuple[int, int] = field(default=(0, 0), eq=False)
+    """The numbers of the user and group."""
+    leads_to: str = ""
+    """The target of a link."""
+
+
+@frozen(kw_only=True)
+class Writable:
+    """A path of the project that this or another service may write, with its mount in the Compose
+    file."""
+
+    service: str
+    """The full name of the service."""
+    mount: Mount
+    targets: tuple[str, ...]
+    """The targets of all mounts of the service in the file, in their order."""
+
+
+Look = Callable[[str, int], tuple[Entry, ...]]
+"""Lists the entries at an absolute path, itself first, up to a maximum number.
+
+The list is empty if nothing is there.
+"""
+
+
+@frozen(kw_only=True)
+class Taken:
+    """A file or folder of the project that is sent with a deploy."""
+
+    path: str
+    """The path relative to the project's folder."""
+    files: int | None
+    """The number of files in the folder, or None for a single file."""
+    size: int
+    contents: tuple[Content, ...] = field(repr=False)
+    form: FileForm
+    is_executable: bool = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Return whether it has no effect: an empty folder does not fill a volume."""
+        return self.form is FileForm.SEED and not self.files
+
+    def uses(self, target: str) -> tuple[FileUse, ...]:
+        """Return the file uses that give a task this file or folder at `target`."""
+        mode = 0o555 if self.is_executable else None
+        first, *more = (
+            FileUse(kind=one.kind, source=one.name, target=target, mode=mode)
+            for one in self.contents
+        )
+        return (evolve(first, form=self.form), *(evolve(one, form=FileForm.MORE) for one in more))
+
+
+class FilePacker:
+    """Packs the files that the services of one stack mount from the project, each path once."""
+
+    def __init__(self, stack: str, directory: str, read: Read, look: Look) -> None:
+        self._stack, self._directory, self._read, self._look = stack, directory, read, look
+        self._taken: dict[tuple[str, bool], Taken | None] = {}
+        self.writable: list[Writable] = []
+        self.written: frozenset[str] = frozenset()
+        """The absolute paths that services may write."""
+        self._left = MAX_ALL_BYTES
+
+    @property
+    def taken(self) -> tuple[Taken, ...]:
+        """Return all packed files and folders, in the order of the services."""
+        return tuple(one for one in self._taken.values() if one is not None and not one.is_idle)
+
+    def pack(
+        self, source: str, place: Cursor, *, is_seed: bool = False, is_optional: bool = False
+    ) -> Taken | None:
+        """Return the file or folder at an absolute path, or None if it cannot be sent.
+
+        The reason is reported. With `is_seed` it keeps its owners and modes, to fill a volume. With
+        `is_optional`, nothing is the same as an empty folder.
+        """
+        key = (source, is_seed)
+        if key not in self._taken:
+            self._taken[key] = None
+            try:
+                self._taken[key] = self._packed(source, is_seed=is_seed, is_optional=is_optional)
+            except (Unfit, OSError) as error:
+                place.fault(f"`{self._shown(source)}` {error}")
+        return self._taken[key]
+
+    def kind_of(self, source: str) -> EntryKind | None:
+        """Return the kind of the entry at an absolute path, or None if it cannot be read."""
+        try:
+            return next((one.kind for one in self._look(source, 1)), None)
+        except OSError:
+            return None
+
+    def around(self, source: str) -> str:
+        """Return the path of a folder that services may write and that this one is in, or ""."""
+        outer = (one for one in sorted(self.written) if source.startswith(f"{one}/"))
+        # Services that mount the whole project, as for development, rarely mean this folder.
+        return next((self._shown(one) for one in outer if one != self._directory), "")
+
+    def volume_of(self, source: str) -> str:
+        """Return the name of the volume that replaces a folder that services may write."""
+        return self._name(source)
+
+    def _packed(self, source: str, *, is_seed: bool, is_optional: bool) -> Taken:
+        entries = self._look(source, MAX_ENTRIES + 1)
+        if not entries and is_optional:
+            entries = (Entry(kind=EntryKind.FOLDER),)
+        if not entries:
+            raise Unfit("is not in the project; for a path of the nodes write an absolute one")
+        self._check(entries)
+        files = [one for one in entries if one.kind is EntryKind.FILE]
+        contents = {one.path: self._content(source, one) for one in files}
+        is_folder = entries[0].kind is EntryKind.FOLDER
+        data, form = contents.get("", b""), FileForm.WHOLE
+        if is_seed:
+            data, form = archive_of(entries, contents, is_seed=True), FileForm.SEED
+        elif is_folder:
+            data, form = archive_of(entries[1:], contents), FileForm.FOLDER
+        return Taken(
+            path=self._shown(source),
+            files=len(files) if is_folder else None,
+            size=sum(map(len, contents.values())),
+            contents=self._pieces(source, data, ".seed" if is_seed else ""),
+            form=form,
+            is_executable=not is_folder and entries[0].is_executable,
+        )
+
+    def _check(self, entries: tuple[Entry, ...]) -> None:
+        """Raise `Unfit` for files that are too large, before any is read."""
+        if len(entries) > MAX_ENTRIES:
+            raise Unfit(f"has more than {MAX_ENTRIES} files, too many to send: {_WAYS_OUT}")
+        for one in entries:
+            which = f"has `{one.path:.100}`, which" if one.path else "is a file that"
+            if one.kind is EntryKind.OTHER:
+                raise Unfit(f"{which} is neither file nor folder; write an absolute path for it")
+            if one.size > MAX_FILE_BYTES:
+                raise Unfit(f"{which} has more than 1 MiB, too much to send: {_WAYS_OUT}")
+        self._left -= sum(one.size for one in entries)
+        if self._left < 0:
+            raise Unfit(f"makes the project's files more than 16 MiB in all: {_WAYS_OUT}")
+
+    def _content(self, source: str, entry: Entry) -> bytes:
+        content = self._read(posixpath.join(source, entry.path) if entry.path else source)
+        if content is None or len(content) != entry.size:
+            raise Unfit("changed while it was read; deploy again")
+        return content
+
+    def _pieces(self, source: str, data: bytes, ending: str) -> tuple[Content, ...]:
+        """Return the configs that together hold the data. Equal paths have equal names."""
+        return tuple(
+            Content(
+                kind=FileKind.CONFIG,
+                name=self._name(source) + ending + (f".{start // _PIECE}" if start else ""),
+                data=data[start : start + _PIECE],
+                labels={PATH_LABEL: self._shown(source)},
+            )
+            for start in range(0, max(1, len(data)), _PIECE)
+        )
+
+    def _name(self, source: str) -> str:
+        path = self._shown(source)
+        mark = hashlib.blake2b(path.encode(), digest_size=4).hexdigest()
+        readable = re.sub(r"[^a-zA-Z0-9._-]+", "-", path).strip("-.")
+        return f"{self._stack}_{readable}"[:46] + f".{mark}"
+
+    def _shown(self, source: str) -> str:
+        return posixpath.relpath(source, self._directory)
+
+
+def archive_of(
+    entries: Iterable[Entry], contents: Mapping[str, bytes], *, is_seed: bool = False
+) -> bytes:
+    """Return a tar archive that depends only on names, contents and executable bits.
+
+    Owners and times differ between people who have the same project. With `is_seed` files keep
+    their owners and modes, because a service may write them.
+    """
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
+        for entry in sorted(entries, key=_path):
+            member = tarfile.TarInfo(entry.path or ".")
+            member.mode = 0o555 if entry.is_executable else 0o444
+            match entry.kind:
+                case EntryKind.FOLDER:
+                    member.type, member.mode = tarfile.DIRTYPE, 0o755
+                case EntryKind.LINK:
+                    member.type, member.linkname = tarfile.SYMTYPE, entry.leads_to
+                case _:
+                    member.size = len(contents[entry.path])
+            if is_seed:
+                member.mode, (member.uid, member.gid) = entry.mode, entry.owner
+            archive.addfile(member, io.BytesIO(contents.get(entry.path, b"")))
+    return packed.getvalue()
+
+
+def _path(entry: Entry) -> str:
+    return entry.path
+
+
+# --- the stack with its files ---------------------------------------------------------------------
+
+
+def with_files(spec: StackSpec, root: Section, packer: FilePacker) -> StackSpec:
+    """Return the stack with the project's files in place of the mounts of its paths."""
+
+    def section_of(service: ServiceSpec, kind: str) -> Section:
+        section: Section = root.get(kind)[service.name.removeprefix(f"{spec.name}_")]
+        return section
+
+    def packed(service: ServiceSpec, kind: str) -> ServiceSpec:
+        return _with_files(service, section_of(service, kind), packer)
+
+    everyone = [(one, "services") for one in spec.services]
+    everyone += [(one.service, "jobs") for one in spec.jobs]
+    packer.written = frozenset(
+        str(mount.source)
+        for service, kind in everyone
+        for mount, place in _mounted(service, section_of(service, kind))
+        if _is_of_project(mount, place) and not mount.read_only
+    )
+    services = tuple(packed(one, "services") for one in spec.services)
+    jobs = tuple(evolve(one, service=packed(one.service, "jobs")) for one in spec.jobs)
+    names = tuple(content.name for one in packer.taken for content in one.contents)
+    return evolve(spec, services=services, jobs=jobs, configs=(*spec.configs, *names))
+
+
+def _mounted(service: ServiceSpec, section: Section) -> tuple[tuple[Mount, Cursor], ...]:
+    """Return a container's mounts with their places in the file."""
+    if service.task.runtime is not RuntimeKind.DOCKER:
+        return ()
+    places: tuple[tuple[Mount, Cursor], ...] = section.get("volumes", ())
+    pairs = zip(service.task.mounts, places, strict=True)
+    return tuple((mount, place) for mount, (_, place) in pairs)
+
+
+def _with_files(service: ServiceSpec, section: Section, packer: FilePacker) -> ServiceSpec:
+    task = service.task
+    if task.runtime is not RuntimeKind.DOCKER:
+        return service
+    mounts: list[Mount] = []
+    files = list(task.files)
+    for mount, place in _mounted(service, section):
+        if not _is_of_project(mount, place):
+            mounts.append(mount)
+            continue
+        if str(mount.source) in packer.written:
+            targets = tuple(one.target for one in task.mounts)
+            packer.writable.append(Writable(service=service.name, mount=mount, targets=targets))
+        volume, uses = _packed(mount, place, packer)
+        mounts += volume
+        files += uses
+    return evolve(service, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))
+
+
+def _packed(
+    mount: Mount, place: Cursor, packer: FilePacker
+) -> tuple[tuple[Mount, ...], tuple[FileUse, ...]]:
+    """Return the volume, the files, or both, that replace a mount of the project."""
+    source = str(mount.source)
+    kind = packer.kind_of(source)
+    is_single = kind is EntryKind.FILE
+    is_missing = kind is None and not _is_named_like_file(source)
+    if not is_single and (outer := packer.around(source)):
+        place.warn(
+            f"the folder is in `{outer}`, which a service may write: changes there do not reach "
+            f"this mount, nor the other way round. To share them, mount `{outer}` here too"
+        )
+    if is_single or source not in packer.written:
+        if not mount.read_only:
+            place.warn("a single file is sent read-only; mount its folder if the service writes it")
+        if is_missing:
+            place.warn("the folder is not in the project, so the service gets an empty one")
+        taken = packer.pack(source, place, is_optional=is_missing)
+        return (), (() if taken is None else taken.uses(mount.target))
+    if kind is None:
+        place.warn("the folder is not in the project, so the service gets an empty volume")
+    taken = None if kind is None else packer.pack(source, place, is_seed=True)
+    uses = () if taken is None or taken.is_idle else taken.uses(mount.target)
+    volume = Mount(
+        kind=MountKind.VOLUME,
+        source=packer.volume_of(source),
+        target=mount.target,
+        read_only=mount.read_only,
+        no_copy=bool(uses),
+    )
+    return (volume,), uses
+
+
+def _is_named_like_file(path: str) -> bool:
+    """Return whether a missing path is rather a file, such as `nginx.conf` or `Caddyfile`."""
+    name = posixpath.basename(path)
+    return "." in name.removeprefix(".") or name.endswith("file")
+
+
+def _is_of_project(mount: Mount, place: Cursor) -> bool:
+    """Return whether the mount has a path of the project as its source."""
+    is_path = mount.kind is MountKind.BIND and mount.source is not None
+    return is_path and is_of_project(place) and "{{" not in str(mount.source)

@@ -1,0 +1,1 @@
+"""Resolve a project into the form that `docker compose config` prints."""

@@ -1,1 +1,0 @@
-"""Decide which alerts fire. `cluster.alerts` stores and delivers them."""

@@ -1,1 +1,0 @@
-"""Decide how many replicas a service needs for its load. `cluster.autoscale` measures and acts."""

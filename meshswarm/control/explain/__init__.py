@@ -1,0 +1,1 @@
+"""Explain the decisions of the leader, for `why` and the dashboard."""

@@ -1,0 +1,183 @@
+"""Describe a rollout, or a job's run: its progress, what it waits for, and its deadline."""
+
+from collections.abc import Iterator, Sequence
+
+from meshswarm.control.durations import span
+from meshswarm.control.jobs.runs import tally_of
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.turns import (
+    MAX_OBSTACLES,
+    Standing,
+    key_of,
+    obstacle,
+    policy_of,
+    standing_of,
+    starts_first,
+)
+from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
+from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.services.dependencies import held_since_ms, unmet
+from meshswarm.control.services.slots import Slot
+from meshswarm.model.job import RunPhase
+from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
+from meshswarm.model.service import Service
+from meshswarm.store.view import View
+
+MAX_NAMED = 3
+"""How many slots or services a sentence names; it counts or omits the others."""
+
+
+def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: int) -> Iterator[str]:
+    """Yield sentences about the service's rollout.
+
+    Yield nothing if no rollout is under way and all slots have the current revision.
+    """
+    rollout = view.rollouts.get(service.id)
+    whatif = PassState(view, now_ms)
+    standing = standing_of(whatif, service, slots)
+    blocked = held_up(whatif, service, standing)
+    if rollout is None or rollout.phase is RolloutPhase.COMPLETED:
+        yield from _left_over(service, standing, len(slots))
+    elif rollout.phase is RolloutPhase.ROLLED_BACK:
+        yield f"it was rolled back to revision {service.revision}: {rollout.message}"
+        yield from _left_over(service, standing, len(slots))
+    else:
+        yield _headline(rollout, standing, len(slots))
+        if rollout.phase.is_paused:
+            name = service.spec.name
+            back = (
+                ""
+                if rollout.phase.goes_back
+                else f", `meshswarm service rollback {name}` reverts it"
+            )
+            yield f"`meshswarm service resume {name}` continues it{back}"
+        else:
+            yield blocked or _next(whatif, service, rollout, standing)
+            yield _deadline(whatif, service, rollout)
+            return
+    if blocked:
+        yield blocked
+
+
+def held_up(whatif: PassState, service: Service, standing: Standing) -> str:
+    """Return why no slot can get the current revision, and what would help.
+
+    Return "" if a slot can get it, or is getting it now.
+    """
+    slots = standing.outdated[:MAX_OBSTACLES]
+    if standing.busy or not slots or unmet(whatif.view, service, for_rollout=True) is not None:
+        return ""
+    against = ""
+    for slot in slots:
+        against = obstacle(whatif, service, slot)
+        if not against:
+            return ""
+    said = f"revision {service.revision} cannot start: {against}"
+    helps = _what_helps(whatif, service, slots[-1])
+    return f"{said}; {helps}" if helps else said
+
+
+def _what_helps(whatif: PassState, service: Service, slot: Slot) -> str:
+    """Return the change with which the slot's new task would find a node; "" if none is known.
+
+    Only the order of the update and published ports are looked at.
+    """
+    name, spec = service.spec.name, service.spec.task
+    if starts_first(whatif.view, service, slot):
+        own = frozenset(task.id for task in slot.tasks)
+        if not why_nowhere(whatif, spec, name, own, only=slot.node_id):
+            rollout = whatif.view.rollouts.get(service.id)
+            option = "--rollback-order" if rollout and rollout.phase.goes_back else "--order"
+            return (
+                "start-first needs room for one extra task; "
+                f"`meshswarm service update {name} {option} stop-first` needs none"
+            )
+    wanted = needed_ports(spec)
+    takers = [
+        other.spec.name
+        for other in whatif.view.sorted_services()
+        if other.id != service.id and wanted & needed_ports(other.spec.task)
+    ]
+    if not takers and fixed_ports(spec) and service.spec.replicas > len(whatif.view.nodes):
+        return "each task needs a node of its own, since they publish the same port"
+    if not takers:
+        return ""
+    verb = "publishes" if len(takers) == 1 else "publish"
+    return f"{', '.join(takers[:MAX_NAMED])} {verb} the same port"
+
+
+def tell_run(view: View, service: Service, slots: Sequence[Slot], now_ms: int) -> Iterator[str]:
+    """Yield sentences about a job's run, and when it gives up."""
+    run, name = view.runs[service.id], service.spec.name
+    tally = tally_of(view, service, slots)
+    running = sum(slot.live is not None and slot.live.is_healthy for slot in tally.open)
+    failed = f", {len(tally.failed)} failed" if tally.failed else ""
+    if service.spec.backup is not None:
+        yield f"the job {name} backs up the volume {service.spec.backup.volume}"
+    else:
+        yield (
+            f"{len(tally.complete)} of {len(slots)} slots of the job {name} are complete{failed}; "
+            f"{running} {'runs' if running == 1 else 'run'}"
+        )
+    if run.phase.is_over:
+        yield f"its run is over, {run.phase.value}: {run.message}"
+        if run.phase is RunPhase.FAILED:
+            job = view.jobs.get(run.job_id) if run.job_id is not None else None
+            again = f"service restart {name}" if job is None else f"job run {job.spec.name}"
+            yield f"`meshswarm {again}` runs it again"
+    elif service.spec.active_deadline_s is not None:
+        left_ms = service.spec.active_deadline_s * 1_000 - (now_ms - run.started_at_ms)
+        yield f"it fails if it is not complete within {span(left_ms)}"
+
+
+def _left_over(service: Service, standing: Standing, slots: int) -> Iterator[str]:
+    """Yield a sentence about the slots that do not have the current revision yet."""
+    if standing.outdated:
+        yield (
+            f"{len(standing.outdated)} of {slots} slots still have another revision; "
+            f"they get revision {service.revision} one after the other"
+        )
+
+
+def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
+    """Return the rollout's phase, its progress and its own message."""
+    number = rollout.revision
+    what = {
+        RolloutPhase.UPDATING: f"revision {number} is being rolled out",
+        RolloutPhase.PAUSED: f"the rollout of revision {number} is paused",
+        RolloutPhase.ROLLING_BACK: f"it is being rolled back to revision {number}",
+        RolloutPhase.ROLLBACK_PAUSED: f"the rollback to revision {number} is paused",
+    }[rollout.phase]
+    failed = f", {len(rollout.failed)} failed" if rollout.failed else ""
+    said = f": {rollout.message}" if rollout.message else ""
+    return f"{what}; {len(standing.well)} of {slots} slots are healthy{failed}{said}"
+
+
+def _next(whatif: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
+    """Return the present step of the rollout, or the reason why it waits."""
+    if standing.busy:
+        names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy[:MAX_NAMED]]
+        more = len(standing.busy) - len(names)
+        listed = ", ".join(names) + (f" and {more} more" if more > 0 else "")
+        return f"it waits until {listed} {'are' if len(standing.busy) > 1 else 'is'} healthy"
+    if rollout.not_before_ms > whatif.now_ms:
+        wait_ms = rollout.not_before_ms - whatif.now_ms
+        return f"the next slot has its turn in {span(wait_ms)}, after the delay"
+    held = unmet(whatif.view, service, for_rollout=True) if standing.outdated else None
+    if held is not None:
+        return f"it {held.message}"
+    if standing.outdated:
+        return "the next slot has its turn now"
+    monitor_s = policy_of(whatif.view, service).monitor_s
+    return f"every slot is healthy, and is watched until it has run for {span(monitor_s * 1_000)}"
+
+
+def _deadline(whatif: PassState, service: Service, rollout: Rollout) -> str:
+    """Return when the rollout gives up, and what it does then."""
+    policy = policy_of(whatif.view, service)
+    held_ms = held_since_ms(whatif.view, service, whatif.now_ms)
+    began_ms = max(rollout.progressed_at_ms, rollout.not_before_ms, held_ms)
+    left_ms = policy.progress_deadline_s * 1_000 - (whatif.now_ms - began_ms)
+    goes_back = policy.failure_action is FailureAction.ROLLBACK and not rollout.phase.goes_back
+    then = f"goes back to revision {rollout.stable_revision}" if goes_back else "pauses"
+    return f"if no further slot becomes healthy within {span(left_ms)}, it {then}"

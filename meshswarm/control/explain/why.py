@@ -1,0 +1,359 @@
+"""Explain why a service is not as its spec says, slot by slot and node by node.
+
+All is computed from the view, by the same filters and rules that make the decisions.
+"""
+
+from collections.abc import Mapping
+
+from attrs import frozen
+
+from meshswarm.control.durations import span
+from meshswarm.control.explain.rollout import tell_rollout, tell_run
+from meshswarm.control.explain.warnings import warnings_of
+from meshswarm.control.jobs.runs import is_complete
+from meshswarm.control.nodes.drain import tell_leaving
+from meshswarm.control.nodes.mass_outage import tell_mass_outage
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.turns import began_ms
+from meshswarm.control.scheduling.beside import next_beside
+from meshswarm.control.scheduling.filters import refusals
+from meshswarm.control.scheduling.loads import load_of
+from meshswarm.control.scheduling.low_disks import tell_low_disks
+from meshswarm.control.scheduling.max_skew import Skew, skew_of
+from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.services.crash_loops import failures, is_stable
+from meshswarm.control.services.dependencies import unmet
+from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.services.slots import Slot
+from meshswarm.control.volumes.homes import home_of, opened, waits_there
+from meshswarm.control.volumes.transfer_locks import tell_transfers
+from meshswarm.entry.services import goes_to_zero, is_routed
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.view import View
+
+MAX_EXITS = 5
+"""How many ended tasks of a slot are reported."""
+
+
+@frozen(kw_only=True)
+class Exit:
+    """How an earlier task of the slot ended."""
+
+    task_id: TaskId
+    revision: int
+    node: str | None
+    state: TaskState
+    reason: Reason
+    message: str
+    exit_code: int | None
+    at_ms: int
+    """When the task ended, by its agent's clock."""
+
+
+@frozen(kw_only=True)
+class SlotReport:
+    """One slot that is missing, not healthy or just restarted, and the reason."""
+
+    slot: int
+    """The slot's number; 0 in a global service, whose slots are nodes."""
+    node: str | None
+    """The name of the task's node, or of the global service's slot."""
+    task_id: TaskId | None
+    """The live task, or else the last one; None if the slot never had one."""
+    revision: int | None
+    state: TaskState | None
+    reason: Reason
+    message: str
+    since_ms: int | None
+    refusals: Mapping[str, tuple[str, ...]]
+    """Why each node refuses the task, by the node's name; empty for a task that has a node."""
+    exits: tuple[Exit, ...]
+    """The tasks that ended in this slot, the latest first."""
+    failures: int = 0
+    """How many tasks in a row have ended here without being asked to, up to now."""
+
+
+@frozen(kw_only=True)
+class WhyReport:
+    """The state of a service in sentences, and each slot that is not as it should be."""
+
+    service: str
+    desired: int
+    healthy: int
+    summary: tuple[str, ...]
+    slots: tuple[SlotReport, ...]
+
+
+def why(view: View, service: Service, now_ms: int) -> WhyReport:
+    """Return a report on the service. It has no slots if the service is as its spec says.
+
+    The view needs the tables of nodes, services, revisions, rollouts, runs and tasks.
+    """
+    slots = slots_wanted(view, service)
+    broken = [slot for slot in slots if not needs_nothing(view, service, slot)]
+    unwell = {id(slot) for slot in broken}
+    told = [
+        slot
+        for slot in slots
+        if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
+    ]
+    return WhyReport(
+        service=service.spec.name,
+        desired=len(slots),
+        healthy=len(slots) - len(broken),
+        summary=tuple(summary_of(view, service, slots, broken, len(told) - len(broken), now_ms)),
+        slots=tuple(_report(view, service, slot, now_ms) for slot in told),
+    )
+
+
+def needs_nothing(view: View, service: Service, slot: Slot) -> bool:
+    """Return whether the slot has completed, or runs and is healthy."""
+    if service.spec.mode.is_job and is_complete(slot, service):
+        return True
+    task = slot.live
+    return _has_completed(view, service, slot) if task is None else is_known_well(view, task)
+
+
+def has_just_restarted(view: View, service: Service, slot: Slot, now_ms: int) -> bool:
+    """Return whether the slot's task runs again after failures, and may soon fail once more."""
+    task = slot.live
+    if task is None or not task.attempt or not failures(slot):
+        return False
+    return not is_stable(view, service, slot, task, now_ms)
+
+
+def _has_completed(view: View, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's task has completed and nothing replaces it."""
+    latest = slot.latest
+    is_complete = latest is not None and latest.status.state is TaskState.COMPLETE
+    return is_complete and _stays_down(view, service, slot) is not None
+
+
+def is_known_well(view: View, task: Task) -> bool:
+    """Return whether the task is known to be running and healthy at present."""
+    is_known = task.status.reason is not Reason.RUNTIME_UNAVAILABLE
+    return task.is_healthy and is_known and silent_node(view, task) is None
+
+
+def silent_node(view: View, task: Task) -> Node | None:
+    """Return the task's node if it is silent; else None."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    return node if node and node.state in (NodeState.SUSPECT, NodeState.DOWN) else None
+
+
+def summary_of(
+    view: View, service: Service, slots: list[Slot], broken: list[Slot], fresh: int, now_ms: int
+) -> list[str]:
+    """Return the state of the service in sentences: its healthy tasks, its rollout, and what holds
+    it up."""
+    name, well = service.spec.name, len(slots) - len(broken)
+    if not slots and service.spec.backup is None:
+        return [f"{name} needs no task: {_none_wanted(service)}"]
+    if service.spec.mode.is_job:
+        lines = list(tell_run(view, service, slots, now_ms))
+    else:
+        over = sum(_has_completed(view, service, slot) for slot in slots)
+        lines = [f"{over} of {len(slots)} tasks of {name} completed"] if over else []
+        if over < len(slots):
+            again = f"; {fresh} of them started again after a failure just now" if fresh else ""
+            lines.append(
+                f"{well - over} of {len(slots)} tasks of {name} run and are healthy{again}"
+            )
+        lines += tell_rollout(view, service, slots, now_ms)
+    lines += tell_leaving(view, service, now_ms)
+    lines += tell_transfers(view, service, [slot.number for slot in slots])
+    lines += warnings_of(view, service)
+    lines += tell_low_disks(view, service)
+    if not any(node.state is NodeState.READY for node in view.nodes.values()):
+        lines.append("no node of the cluster is ready")
+    if broken and (outage := tell_mass_outage(view)):
+        lines.append(outage)
+    return lines
+
+
+def _none_wanted(service: Service) -> str:
+    if service.spec.mode.is_global:
+        return "it is global, and each node is drained or does not meet its constraints"
+    if goes_to_zero(service.spec):
+        work = "request" if is_routed(service.spec) else "work"
+        return f"it is idle, and autoscaling starts it for the next {work}"
+    return "it is scaled to 0"
+
+
+def _report(view: View, service: Service, slot: Slot, now_ms: int) -> SlotReport:
+    task = slot.live or slot.latest
+    node_id = slot.node_id or (task.node_id if task else None)
+    reason, message = reason_of(view, service, slot, now_ms)
+    return SlotReport(
+        slot=slot.number,
+        node=_node_name(view, node_id),
+        task_id=task.id if task else None,
+        revision=task.revision if task else None,
+        state=task.status.state if task else None,
+        reason=reason,
+        message=message,
+        since_ms=task.status.since_ms if task else None,
+        refusals=_refusals(view, service, slot),
+        exits=tuple(_exit(view, dead) for dead in reversed(slot.dead[-MAX_EXITS:])),
+        failures=failures(slot),
+    )
+
+
+def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Reason, str]:
+    """Return the reason why the slot waits."""
+    task = slot.live
+    if task is None:
+        return _nothing_lives(view, service, slot)
+    if (node := silent_node(view, task)) is not None:
+        return Reason.NODE_DOWN, while_silent(view, node, task, now_ms)
+    if task.node_id is not None and task.desired is DesiredState.READY:
+        if slot.stopping:
+            return Reason.WAITS_FOR_PREDECESSOR, f"waits until {slot.stopping[-1].name} has stopped"
+        if task.not_before_ms > now_ms:
+            wait = span(task.not_before_ms - now_ms)
+            return Reason.BACKOFF, f"starts in {wait}, as attempt {task.attempt + 1}"
+    if task.is_healthy and (count := failures(slot)):
+        since = span(now_ms - began_ms(task, now_ms))
+        times = "a failure" if count == 1 else f"{count} failures in a row"
+        return task.status.reason, f"it has run for {since} after {times}"
+    if task.status.state is TaskState.RUNNING:
+        return (
+            task.status.reason,
+            task.status.message or f"its health is {task.status.health.value}",
+        )
+    return task.status.reason, task.status.message
+
+
+def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
+    """Return the future of a task on a silent node, in a sentence."""
+    if node.restart_ms and node.state is NodeState.SUSPECT:
+        return f"its node is restarting, {node.message}"
+    spec = view.spec_of(task).task
+    said = f"its node is {node.state.value}: {node.message}"
+    if waits := waits_there(view, task):
+        return f"{said}; it goes on there when the node returns, because {waits}"
+    is_stranded = node.state is NodeState.DOWN and task.slot > 0
+    stays = f"{said}; it goes on there when the node returns"
+    stops = f"{said}; its agent stops it after {spec.stop_after_s or 0:g} s without a manager"
+    if is_stranded and _runs_once(view, task):
+        fate = stays if spec.stop_after_s is None else stops
+        return f"{fate}; it is not replaced, because its restart condition is none"
+    against = why_nowhere(PassState(view, now_ms), spec, task.service_name) if is_stranded else ""
+    but = f", but no other node takes it at present: {against}" if against else ""
+    if spec.stop_after_s is not None:
+        grace = f"{spec.stop_grace_period_s:g} s of grace"
+        return f"{stops}, and it is replaced once that time and {grace} are over{but}"
+    if spec.lost_after_s is not None:
+        return f"{said}; it is replaced after {spec.lost_after_s:g} s of silence{but}"
+    if against:
+        return f"{stays}, because no other node takes it: {against}"
+    return stays if node.state is NodeState.DOWN and task.slot == 0 else said
+
+
+def _runs_once(view: View, task: Task) -> bool:
+    """Return whether the task's restart policy forbids a successor. A job gives such a task up."""
+    is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
+    service = view.services.get(task.service_id)
+    return is_once and service is not None and not service.spec.mode.is_job
+
+
+def _nothing_lives(view: View, service: Service, slot: Slot) -> tuple[Reason, str]:
+    """Return why the slot has no live task."""
+    latest = slot.latest
+    if latest is None:
+        held = unmet(view, service)
+        if held is not None:
+            message = f"no task was created for this slot yet: it {held.message}"
+            return Reason.WAITS_FOR_DEPENDENCY, message
+    beside = next_beside(view, service, slot)
+    if beside is not None and beside.against:
+        reason = Reason.NO_SUITABLE_NODE if beside.node else Reason.WAITS_FOR_DEPENDENCY
+        return reason, beside.against
+    if latest is None:
+        most = service.spec.max_concurrent
+        turn = f": at most {most} run at a time" if most else ""
+        return Reason.NONE, f"no task was created for this slot yet{turn}"
+    final = _stays_down(view, service, slot)
+    if final is not None:
+        return latest.status.reason, f"not replaced: {final}"
+    return latest.status.reason, latest.status.message or "it will be replaced"
+
+
+def _stays_down(view: View, service: Service, slot: Slot) -> str | None:
+    """Return why nothing replaces the slot's last task; None if something does, or if a task is
+    live."""
+    if slot.live is not None or slot.latest is None:
+        return None
+    policy = restart_of(service, view.spec_of(slot.latest).task)
+    return stays_down(slot, policy, service.revision)
+
+
+def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, ...]]:
+    """Return why each node refuses the slot; empty if the slot's task keeps its node."""
+    task = slot.live
+    if (task is not None and _keeps_its_node(view, task)) or _stays_down(view, service, slot):
+        return {}
+    spec = view.spec_of(task).task if task else service.spec.task
+    if (beside := next_beside(view, service, slot)) is not None:
+        node = beside.node
+        return {} if node is None else {node.name: _against(view, service, slot, spec, node, None)}
+    if slot.node_id is not None:
+        node = view.nodes[slot.node_id]
+        return {node.name: _against(view, service, slot, spec, node, None)}
+    home = home_of(PassState(view, view.clock_ms), service, slot.number, spec)
+    if home is not None and home.transfer:
+        return {}
+    if home is not None and home.is_firm:
+        lacks = (f"lacks {', '.join(name for name, _ in home.places)}, which it must have",)
+        return {
+            node.name: _against(view, service, slot, spec, opened(home, node, view.clock_ms), None)
+            if node.id in home.nodes
+            else lacks
+            for node in view.sorted_nodes()
+        }
+    skew = skew_of(PassState(view, view.clock_ms), spec, service.spec.name)
+    return {
+        node.name: _against(view, service, slot, spec, node, skew) for node in view.sorted_nodes()
+    }
+
+
+def _keeps_its_node(view: View, task: Task) -> bool:
+    """Return whether the task has a node and needs no other one."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    is_stranded = task.slot > 0 and node is not None and node.state is NodeState.DOWN
+    return task.node_id is not None and (not is_stranded or _runs_once(view, task))
+
+
+def _against(
+    view: View, service: Service, slot: Slot, spec: TaskSpec, node: Node, skew: Skew | None
+) -> tuple[str, ...]:
+    """Return every reason why the node may not take the slot's task."""
+    load = load_of(view, node.id, without=[task.id for task in slot.stopping])
+    found = [*refusals(node, spec, load, service.spec.name)]
+    if skew is not None and (ahead := skew.against(node)) is not None:
+        found.append(ahead)
+    return tuple(str(refusal) for refusal in found)
+
+
+def _exit(view: View, task: Task) -> Exit:
+    status = task.status
+    made_way = task.ending is Reason.PREEMPTED
+    return Exit(
+        task_id=task.id,
+        revision=task.revision,
+        node=_node_name(view, task.node_id),
+        state=status.state,
+        reason=task.ending if made_way else status.reason,
+        message="it made way for a task of greater priority" if made_way else status.message,
+        exit_code=status.exit_code,
+        at_ms=status.since_ms,
+    )
+
+
+def _node_name(view: View, node_id: NodeId | None) -> str | None:
+    node = view.nodes.get(node_id) if node_id is not None else None
+    return node.name if node else node_id

@@ -1,0 +1,226 @@
+"""Give up the tasks of dead nodes: at once, or after the time for which their service waits.
+
+*Invariant:* if an agent stops a task when it loses all managers (`stop_after`), the task is given
+up only once that agent must have stopped it. So at most one task of its slot runs, as long as the
+agent works.
+
+*Invariant:* a task is given up only together with a successor that has a node. If no other node
+takes the task, it stays as it is, and continues if its node returns.
+"""
+
+from collections.abc import Mapping, Set
+
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.followers import is_cut_off
+from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.volumes.host_volumes import held_by
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import RestartCondition, Service, TaskSpec
+from meshswarm.model.task import Reason, Task
+from meshswarm.store.commands import AssignTask, CreateTask, LoseTask, SetDesired
+from meshswarm.store.view import Key, Table, View
+
+CLOCKS_APART = 100
+"""Two hosts' clocks drift apart by less than one part in this number."""
+
+
+def give_up_tasks(
+    whatif: PassState,
+    dirty: frozenset[Key] | None,
+    silent_ms: Mapping[NodeId, int],
+    liveness: Liveness,
+    policy: LivenessPolicy,
+) -> None:
+    """Give up the tasks of dead nodes whose time has come, as far as the change concerns them."""
+    changed = None if dirty is None else dirty | whatif.changed
+    places = _Places(whatif)
+    nodes = _dead_nodes(whatif.view, changed)
+    for node in nodes:
+        for task in whatif.view.tasks_on(node.id):
+            if task.status.state.is_terminal or _stays(whatif.view, task):
+                continue
+            left_ms = _left_ms(whatif.view, node, task, silent_ms.get(node.id, 0), liveness, policy)
+            if left_ms > 0:
+                whatif.wake(whatif.now_ms + left_ms)
+                whatif.revisit.add((Table.TASKS, task.id))
+                continue
+            if whatif.room <= len(whatif.replaced) + 1:  # each successor takes a command too
+                whatif.wake(whatif.now_ms)
+                whatif.revisit |= {(Table.NODES, dead.id) for dead in nodes}
+                return
+            must_go = places.must_go(task)
+            if must_go or places.may_replace(task):
+                whatif.do(LoseTask(task_id=task.id, message=why_lost(task, node.name)))
+                whatif.replaced |= set() if must_go else {task.id}
+
+
+def why_lost(task: Task, node_name: str) -> str:
+    """Return the message of a task that is given up with its node."""
+    volumes = ", and its unnamed volumes with it" if task.status.has_unnamed_volumes else ""
+    return f"node {node_name} is down{volumes}"
+
+
+def revisit_replaced(whatif: PassState) -> None:
+    """Let the next pass give up tasks on dead nodes that this pass has told to stop or has
+    replaced.
+
+    No agent will confirm these stops, so the next pass must come at once. The same holds if this
+    pass has stopped a task for which others made way: tasks of dead nodes may fit in its place.
+    """
+    view = whatif.view
+    dead = {node.id for node in view.nodes.values() if node.state is NodeState.DOWN}
+    found: list[TaskId] = []
+    for command in whatif.commands if dead else ():
+        if isinstance(command, SetDesired):
+            before = whatif.before.tasks.get(command.task_id)
+            had_claim = before is not None and before.status.reason is Reason.WAITS_FOR_ROOM
+            found += [command.task_id] if had_claim else []
+            rows = [view.tasks[command.task_id]] if command.task_id in view.tasks else []
+        elif isinstance(command, CreateTask | AssignTask):
+            task = view.tasks[command.task_id]
+            rows = whatif.slots_of(task.service_id).rows_of((task.slot,))
+        else:
+            continue
+        found += [
+            row.id for row in rows if row.node_id in dead and not row.status.state.is_terminal
+        ]
+    if found:
+        whatif.wake(whatif.now_ms)
+        whatif.revisit |= {(Table.TASKS, task_id) for task_id in found}
+
+
+def _stays(view: View, task: Task) -> bool:
+    """Return whether the task waits for its node because its volumes are there."""
+    return task.is_live and bool(held_by(view, task))
+
+
+def borne_ms(spec: TaskSpec, policy: LivenessPolicy) -> int:
+    """Return how long a node may be silent before a task with this spec is replaced."""
+    lost_after_ms = max(policy.down_ms, round(1_000 * (spec.lost_after_s or 0)))
+    if spec.stop_after_s is None:
+        return lost_after_ms
+    ended_ms = round(1_000 * (spec.stop_after_s + spec.stop_grace_period_s))
+    return max(lost_after_ms, ended_ms + ended_ms // CLOCKS_APART + policy.fence_ms)
+
+
+def _left_ms(
+    view: View,
+    node: Node,
+    task: Task,
+    silent_ms: int,
+    liveness: Liveness,
+    policy: LivenessPolicy,
+) -> int:
+    """Return how many milliseconds remain before the task is replaced."""
+    spec = view.spec_of(task).task
+    if spec.stop_after_s is None:
+        return borne_ms(spec, policy) - silent_ms
+    # An earlier leader may have answered the agent later than this manager knows, so the silence
+    # counts from this leader's election at the earliest. An agent that announced a restart counts
+    # its own silence from the end of that restart.
+    silent_ms = min(silent_ms, liveness.leading_ms)
+    return borne_ms(spec, policy) + node.restart_ms - silent_ms
+
+
+class _Places:
+    """Tells which tasks of dead nodes may have a successor on another node.
+
+    It asks the scheduler once for all tasks of a revision.
+    """
+
+    def __init__(self, whatif: PassState) -> None:
+        self._whatif = whatif
+        self._reachable: dict[ServiceId, frozenset[int]] = {}
+        self._refusals: dict[tuple[ServiceId, int], str] = {}
+        services = whatif.view.services.values()
+        self._least = min((service.spec.priority for service in services), default=0)
+
+    def must_go(self, task: Task) -> bool:
+        """Return whether to give up the task even if nothing replaces it."""
+        service = self._whatif.view.services.get(task.service_id)
+        if service is None or not task.is_live or service.spec.mode.is_job:
+            return True
+        if task.network_task is not None:
+            return is_cut_off(self._whatif.view, task)
+        if service.spec.mode.is_global != (task.slot == 0) or self._is_outdated(service, task):
+            return True
+        return task.slot in self._reachable_slots(service.id)
+
+    def may_replace(self, task: Task) -> bool:
+        """Return whether a successor on another node may replace the task. That never holds for a
+        global service, whose slots are the nodes."""
+        service = self._whatif.view.services[task.service_id]
+        spec = self._whatif.view.spec_of(task).task
+        is_once = spec.restart.condition is RestartCondition.NONE
+        if task.network_task is not None:
+            return False  # it moves only with its anchor
+        if task.slot == 0 or is_once or not self._whatif.may_replace(task):
+            return False
+        if service.spec.priority > self._least:
+            return True  # other tasks may make way
+        key = service.id, task.revision
+        if key not in self._refusals:
+            self._refusals[key] = why_nowhere(self._whatif, spec, task.service_name)
+        return not self._refusals[key]
+
+    def _is_outdated(self, service: Service, task: Task) -> bool:
+        """Return whether a rollout replaces the task. The rollout must not wait for a dead node."""
+        rollout = self._whatif.view.rollouts.get(service.id)
+        is_paused = rollout is not None and rollout.phase.is_paused
+        return task.revision != service.revision and not is_paused
+
+    def _reachable_slots(self, service_id: ServiceId) -> frozenset[int]:
+        """Return the numbered slots that have a live task on a node that is not down."""
+        if service_id not in self._reachable:
+            view = self._whatif.view
+            rows = (view.tasks[task_id] for task_id in view.tasks_by_service[service_id])
+            self._reachable[service_id] = frozenset(
+                row.slot
+                for row in rows
+                if row.slot
+                and row.is_live
+                and row.node_id is not None
+                and view.nodes[row.node_id].state is not NodeState.DOWN
+            )
+        return self._reachable[service_id]
+
+
+def _dead_nodes(view: View, changed: frozenset[Key] | None) -> list[Node]:
+    """Return the nodes that are down and whose tasks the change may concern, by id."""
+    touched = view.nodes if changed is None else _nodes_touched(view, changed)
+    rows = (view.nodes.get(node_id) for node_id in sorted(touched))
+    return [node for node in rows if node is not None and node.state is NodeState.DOWN]
+
+
+def _nodes_touched(view: View, changed: frozenset[Key]) -> set[NodeId]:
+    """Return the nodes whose tasks the change may concern.
+
+    If the change may have freed resources on some node, that is every dead node.
+    """
+    found: set[NodeId] = set()
+    services: set[ServiceId] = set()
+    makes_room = False
+    for table, key in changed:
+        match table:
+            case Table.NODES:
+                found.add(NodeId(key))
+                makes_room = True
+            case Table.SERVICES | Table.ROLLOUTS:
+                services.add(ServiceId(key))
+            case Table.TASKS:
+                task = view.tasks.get(TaskId(key))
+                makes_room |= task is None or task.status.state.is_terminal
+                if task is not None and task.node_id is not None:
+                    found.add(task.node_id)
+            case _:
+                pass
+    dead = (node.id for node in view.nodes.values() if node.state is NodeState.DOWN)
+    return found | {node_id for node_id in dead if makes_room or _has_any(view, node_id, services)}
+
+
+def _has_any(view: View, node_id: NodeId, services: Set[ServiceId]) -> bool:
+    """Return whether a task of one of these services is on the node."""
+    rows = view.tasks_by_node.get(node_id, ()) if services else ()
+    return any(view.tasks[task_id].service_id in services for task_id in rows)

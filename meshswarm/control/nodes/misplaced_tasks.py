@@ -1,0 +1,72 @@
+"""Move tasks off nodes that no longer suit them: after a change of labels, or after a service that
+must run beside them has moved.
+
+They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
+"""
+
+from collections.abc import Iterable
+
+from meshswarm.control.nodes.drain import meets_constraints
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.task import Task
+from meshswarm.store.commands import MoveTasks
+from meshswarm.store.view import Key, Table, View
+
+
+def move_misfits(whatif: PassState, changed: frozenset[Key] | None) -> None:
+    """Mark the misplaced tasks on the changed nodes (None: on all) for replacement elsewhere."""
+    view = whatif.view
+    nodes = (
+        view.nodes if changed is None else (key for table, key in changed if table is Table.NODES)
+    )
+    ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
+    rows = (view.tasks[task_id] for task_id in ids)
+    if found := _misfits(view, rows):
+        whatif.do(MoveTasks(task_ids=tuple(sorted(found))))
+    _follow_company(whatif, changed)
+
+
+def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
+    """Return the tasks that may leave and whose node no longer meets their constraints."""
+    fits: dict[tuple[ServiceId, int, NodeId | None], bool] = {}
+    found: list[TaskId] = []
+    for task in tasks:
+        if _may_leave(view, task):
+            alike = task.service_id, task.revision, task.node_id
+            if alike not in fits:
+                fits[alike] = meets_constraints(view, task)
+            if not fits[alike]:
+                found.append(task.id)
+    return found
+
+
+def _follow_company(whatif: PassState, changed: frozenset[Key] | None) -> None:
+    """Mark tasks for replacement if a service that they need beside them now runs elsewhere.
+
+    `changed` names the tasks that may have moved (None: all).
+    """
+    view = whatif.view
+    keys = (
+        view.tasks if changed is None else (key for table, key in changed if table is Table.TASKS)
+    )
+    moved = {task.service_name for key in keys if (task := view.tasks.get(TaskId(key)))}
+    if not moved:
+        return
+    for service_id in sorted(view.services):
+        service = view.services[service_id]
+        for name in needed_by(view, service):
+            for task in alone(whatif.view, service, name) if name in moved else ():
+                # One at a time, since a task that is to leave is no company for others.
+                now = whatif.view.tasks[task.id]
+                if _may_leave(whatif.view, now) and is_left_behind(whatif.view, now):
+                    whatif.do(MoveTasks(task_ids=(task.id,)))
+
+
+def _may_leave(view: View, task: Task) -> bool:
+    """Return whether the task can move to another node and is not marked yet."""
+    if not task.is_live or task.leaves or not task.slot or task.network_task is not None:
+        return False
+    service = view.services.get(task.service_id)
+    return service is not None and not service.spec.mode.is_job

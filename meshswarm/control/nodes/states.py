@@ -1,0 +1,195 @@
+"""Judge nodes: ready when heard, suspect when silent, down when silent for long.
+
+A node that went down repeatedly is unstable for a while before it is ready. In a mass outage, nodes
+stay suspect that would otherwise be down (`mass_outage`). A node that announced a restart stays
+suspect for as long as it announced. A node of an earlier release cannot announce one; it is most
+likely being upgraded. `lost_tasks` decides about the tasks of dead nodes.
+"""
+
+from attrs import frozen
+
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.control.nodes.mass_outage import Silence, Storm, is_held, latest_return_ms, storm_of
+from meshswarm.control.pass_state import PassState
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.store.commands import SetNodeState
+from meshswarm.store.versions import WITH_RESTARTS, is_earlier
+
+
+@frozen(kw_only=True)
+class Judged:
+    """The nodes that are silent."""
+
+    suspects: tuple[NodeId, ...]
+    """Nodes that are not down yet. Other managers should probe them."""
+    silent_ms: dict[NodeId, int]
+    """How long each node that is down has been silent."""
+
+
+def judge(whatif: PassState, liveness: Liveness, policy: LivenessPolicy) -> Judged:
+    """Update the state of every node."""
+    now_ms = whatif.now_ms
+    nodes = whatif.view.sorted_nodes()
+    silences = [silence_of(node, liveness, policy, now_ms) for node in nodes]
+    storm = storm_of(silences, policy, now_ms)
+    if storm is not None and storm.next_at_ms is not None:
+        whatif.wake(storm.next_at_ms)
+    patient_until_ms = latest_return_ms(silences, now_ms) + policy.down_ms
+    is_patient = now_ms < patient_until_ms
+    found: dict[NodeId, int] = {}
+    for silence in silences:
+        node = silence.node
+        if silence.is_over and _is_calm(node, now_ms):
+            whatif.wake(now_ms + policy.suspect_ms - silence.ms)
+            continue
+        found[node.id] = silence.ms
+        if storm is None and is_patient and is_held(node) and not silence.is_over:
+            whatif.wake(patient_until_ms)  # others have just returned, and this one may follow
+            continue
+        verdict = _verdict(silence, storm, policy, now_ms)
+        if verdict is not None:
+            whatif.do(verdict)
+        _wake(whatif, whatif.view.nodes[node.id], silence, policy)
+    rows = whatif.view.nodes
+    return Judged(
+        suspects=tuple(n for n in found if rows[n].state is NodeState.SUSPECT),
+        silent_ms={n: ms for n, ms in found.items() if rows[n].state is NodeState.DOWN},
+    )
+
+
+def silence_of(node: Node, liveness: Liveness, policy: LivenessPolicy, now_ms: int) -> Silence:
+    """Return how long the node has been silent.
+
+    A node that has never reported counts as silent since its registration at most.
+    """
+    ms = liveness.silent_ms.get(node.id)
+    restart_ms = node.restart_ms or (policy.restart_ms if is_earlier(node, WITH_RESTARTS) else 0)
+    borne_ms = max(policy.down_ms, restart_ms)
+    if ms is None:
+        ms = liveness.observing_ms
+        if node.state is NodeState.UNKNOWN:
+            ms = min(ms, max(0, now_ms - node.since_ms))
+        is_long = ms >= policy.suspect_ms
+        return Silence(node, ms, borne_ms, is_long, is_doubted=False, is_over=False)
+    is_long, is_doubted = ms >= policy.suspect_ms, node.id in liveness.doubted
+    # A process that is newer than the registered one must register first, and so must the process
+    # that follows an announced restart.
+    is_registered = liveness.incarnations.get(node.id, 0) <= node.incarnation
+    is_registered &= not node.restart_ms
+    is_over = is_registered and not is_long and not is_doubted
+    return Silence(node, ms, borne_ms, is_long, is_doubted, is_over)
+
+
+def _is_calm(node: Node, now_ms: int) -> bool:
+    """Return whether a node that answers is already marked as ready. In most passes most nodes
+    are."""
+    is_ready = node.state is NodeState.READY and not node.message
+    return is_ready and node.trusted_at_ms <= now_ms and not is_held(node)
+
+
+def _verdict(
+    silence: Silence, storm: Storm | None, policy: LivenessPolicy, now_ms: int
+) -> SetNodeState | None:
+    """Return the node's new state; None if it does not change."""
+    node = silence.node
+    if silence.is_over:
+        return _answers(node, policy, now_ms)
+    if node.state is not NodeState.DOWN and silence.ms >= silence.borne_ms:
+        return _down_or_held(silence, storm, policy)
+    if node.state is NodeState.DOWN and is_held(node) and storm is None:
+        return SetNodeState(node_id=node.id, state=NodeState.DOWN, message=node.message)
+    if node.state is not NodeState.DOWN and node.restart_ms:
+        return _restarts(silence)
+    is_up = node.state in (NodeState.READY, NodeState.UNSTABLE)
+    if is_up and (silence.is_long or silence.is_doubted):
+        why = f"nothing was heard from it for {policy.suspect_ms / 1_000:g} s"
+        message = why if silence.is_long else "the connection to it broke"
+        return SetNodeState(node_id=node.id, state=NodeState.SUSPECT, message=message)
+    return None
+
+
+def _restarts(silence: Silence) -> SetNodeState | None:
+    """Return the state of a node that is restarting; None if its row says so already."""
+    node, borne_s = silence.node, silence.borne_ms / 1_000
+    message = f"back soon; its tasks are replaced after {borne_s:g} s of silence"
+    if (node.state, node.message) == (NodeState.SUSPECT, message):
+        return None
+    return SetNodeState(node_id=node.id, state=NodeState.SUSPECT, message=message)
+
+
+def _down_or_held(
+    silence: Silence, storm: Storm | None, policy: LivenessPolicy
+) -> SetNodeState | None:
+    """Return the new state of a node that has been silent for too long.
+
+    The node is down. In a mass outage it stays suspect instead, except for one node at a time;
+    return None if its row says so already.
+    """
+    node = silence.node
+    if storm is None:
+        message = f"nothing was heard from it for {silence.borne_ms / 1_000:g} s"
+        if node.restart_ms:
+            message += ", since it announced a restart"
+        return SetNodeState(node_id=node.id, state=NodeState.DOWN, message=message)
+    if storm.released == node.id:
+        message = (
+            f"nothing was heard from it for {policy.storm_after_ms / 1_000:g} s; most nodes are "
+            f"silent, so one is given up every {policy.storm_pause_ms / 1_000:g} s"
+        )
+        return SetNodeState(node_id=node.id, state=NodeState.DOWN, message=message, is_held=True)
+    if is_held(node):
+        return None
+    message = (
+        f"{storm.silent} of {storm.total} nodes are silent at once, so the network has probably "
+        "failed, not the nodes: this node's tasks stay for up to "
+        f"{policy.storm_after_ms / 1_000:g} s"
+    )
+    return SetNodeState(node_id=node.id, state=NodeState.SUSPECT, message=message, is_held=True)
+
+
+def _answers(node: Node, policy: LivenessPolicy, now_ms: int) -> SetNodeState | None:
+    """Return that the node is ready, or unstable if it went down too often."""
+    if node.state is NodeState.DOWN:
+        pause_ms, downs = _distrust(node, policy, now_ms)
+        if pause_ms:
+            window_s = policy.flap_window_ms / 1_000
+            return SetNodeState(
+                node_id=node.id,
+                state=NodeState.UNSTABLE,
+                message=f"it was down {downs} times within {window_s:g} s: it gets new tasks "
+                f"once it has stayed up for {pause_ms / 1_000:g} s",
+                trusted_at_ms=now_ms + pause_ms,
+            )
+    state = NodeState.READY if node.trusted_at_ms <= now_ms else NodeState.UNSTABLE
+    message = ""
+    if state is NodeState.UNSTABLE:
+        if node.state is NodeState.UNSTABLE:
+            return None
+        message = (
+            "it was down too often recently: it gets new tasks once it has stayed up for a while"
+        )
+    if (state, message) == (node.state, node.message) and not is_held(node):
+        return None
+    return SetNodeState(node_id=node.id, state=state, message=message)
+
+
+def _distrust(node: Node, policy: LivenessPolicy, now_ms: int) -> tuple[int, int]:
+    """Return how long the node must stay up before it is ready, and how often it went down
+    recently."""
+    downs = sum(at_ms > now_ms - policy.flap_window_ms for at_ms in node.downs_ms)
+    if downs < policy.flap_downs:
+        return 0, downs
+    return min(policy.flap_max_ms, policy.flap_first_ms << downs - policy.flap_downs), downs
+
+
+def _wake(whatif: PassState, node: Node, silence: Silence, policy: LivenessPolicy) -> None:
+    """Repeat the pass when time alone would change the node's state."""
+    if node.state is NodeState.UNSTABLE and node.trusted_at_ms > whatif.now_ms:
+        whatif.wake(node.trusted_at_ms)
+    if node.state is NodeState.DOWN:
+        return
+    for limit_ms in (policy.suspect_ms, silence.borne_ms):
+        if silence.ms < limit_ms:
+            whatif.wake(whatif.now_ms + limit_ms - silence.ms)
+            return

@@ -1,0 +1,330 @@
+"""Track a rollout: count failures, keep deadlines, and end it, pause it or roll back.
+
+All state is in rows: the tasks, and the rollout with its counts and the time of its last progress.
+So a new leader continues where the old one stopped.
+"""
+
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
+from meshswarm.control.rollouts.turns import (
+    Standing,
+    began_ms,
+    is_out_of_reach,
+    key_of,
+    obstacle,
+    policy_of,
+    standing_of,
+)
+from meshswarm.control.services.dependencies import held_since_ms, unmet
+from meshswarm.control.services.slots import Slot
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import (
+    FailureAction,
+    Rollout,
+    RolloutPhase,
+    RolloutReason,
+    UpdatePolicy,
+)
+from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
+from meshswarm.store.commands import RevertService, SetDesired, SetRollout
+
+MAX_QUOTED = 200
+"""A rollout's message quotes at most this many characters of a failed task's message."""
+
+
+def carry_on(
+    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+) -> None:
+    """Update the service's rollout, and end it, pause it or roll back as its policy says.
+
+    `slots` are all slots of the service except those in `counted`.
+    """
+    rollout = whatif.view.rollouts.get(service.id)
+    if rollout is None or not rollout.phase.is_active:
+        return
+    policy = policy_of(whatif.view, service)
+    failures = {
+        key_of(slot): why
+        for slot in slots
+        if (why := _failure(whatif, service, rollout, slot)) is not None
+    }
+    keys = {key_of(slot) for slot in slots}
+    count = len(slots) if service.spec.mode.is_global else service.spec.replicas
+    failed = {key for key in (*rollout.failed, *failures) if key in keys or key in counted}
+    after = evolve(rollout, failed=tuple(sorted(failed)))
+    if len(failed) > policy.max_failure_ratio * count:
+        message = _too_many(service, policy, after.failed, failures, count)
+        if policy.failure_action is not FailureAction.CONTINUE:
+            _give_up(whatif, after, policy, RolloutReason.TASKS_FAILED, message)
+            return
+    if after != rollout:
+        # A tolerated failure counts as progress: the next slots get a deadline of their own.
+        after = evolve(after, progressed_at_ms=whatif.now_ms)
+        _write(whatif, after)
+    _take_back(whatif, service, rollout, slots)
+    standing = standing_of(whatif, service, slots, counted)
+    after = _counted(whatif, after, policy, standing)
+    if _is_whole(whatif, service, count, after, standing):
+        after = _completed(after, count)
+    elif after.slots_left == 0 and standing.outdated and not standing.busy:
+        after = _after_step(after, standing.all_outdated, count)
+    else:
+        held_ms = held_since_ms(whatif.view, service, whatif.now_ms)
+        deadline_ms = max(after.progressed_at_ms, after.not_before_ms, held_ms)
+        deadline_ms += round(policy.progress_deadline_s * 1_000)
+        if deadline_ms <= whatif.now_ms:
+            message = _stuck(whatif, service, policy, standing)
+            _give_up(whatif, after, policy, RolloutReason.NO_PROGRESS, message)
+            return
+        whatif.look_again(service.id, deadline_ms)
+    if after != whatif.view.rollouts[service.id]:
+        _write(whatif, after)
+
+
+def spend_turns(whatif: PassState, service: Service, turns: int) -> None:
+    """Count these slots as renewed. A step-by-step rollout pauses after a number of them."""
+    rollout = whatif.view.rollouts.get(service.id)
+    if turns and rollout is not None and rollout.slots_left is not None:
+        _write(whatif, evolve(rollout, slots_left=max(0, rollout.slots_left - turns)))
+
+
+# --- failures ---------------------------------------------------------------------------------
+
+
+def _take_back(
+    whatif: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]
+) -> None:
+    """Stop new tasks that did not get healthy in time beside old tasks that are healthy.
+
+    The old tasks stay, and other slots have their turn. These slots are tried again after all
+    others.
+    """
+    for slot in slots:
+        task = slot.live
+        if task is None or not any(one.is_healthy for one in slot.surplus):
+            continue
+        if not is_out_of_reach(whatif, service, slot) and _is_late(whatif, service, rollout, slot):
+            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+
+
+def _failure(whatif: PassState, service: Service, rollout: Rollout, slot: Slot) -> str | None:
+    """Return how a task of this rollout failed in the slot since the phase began; None if none
+    did."""
+    if is_out_of_reach(whatif, service, slot):
+        return None
+    policy = policy_of(whatif.view, service)
+    for task in slot.tasks:
+        if task.revision != service.revision or task.created_at_ms < rollout.since_ms:
+            continue
+        if task.status.state.is_terminal and _has_failed(whatif, task, policy):
+            return task.status.message or task.status.reason.value or task.status.state.label
+    live = slot.live
+    if live is None or not _is_late(whatif, service, rollout, slot):
+        return None
+    said = f": {live.status.message}" if live.status.message else ""
+    waited = f"it is {live.status.state.label} and not healthy"
+    return f"{waited} after {policy.healthy_deadline_s:g} s{said}"
+
+
+def _is_late(whatif: PassState, service: Service, rollout: Rollout, slot: Slot) -> bool:
+    """Return whether the slot's new task should be healthy by now and is not.
+
+    If its deadline is still to come, the pass is repeated then.
+    """
+    live = slot.live
+    if live is None or live.revision != service.revision or live.is_healthy:
+        return False
+    policy = policy_of(whatif.view, service)
+    deadline_ms = _healthy_by_ms(whatif, rollout, slot, live, policy)
+    if deadline_ms > whatif.now_ms:
+        whatif.look_again(service.id, deadline_ms)
+        return False
+    return True
+
+
+def _has_failed(whatif: PassState, task: Task, policy: UpdatePolicy) -> bool:
+    """Return whether the end of this task counts as a failure of its revision.
+
+    It does not if somebody stopped the task, if it was lost with its node or completed as its
+    restart policy expects, or if it ended by itself long after its start.
+    """
+    status = task.status
+    if task.desired > DesiredState.RUNNING or status.state is TaskState.LOST:
+        return False
+    if status.reason in STOPPED_OUTSIDE:
+        return False
+    if status.state is TaskState.COMPLETE:
+        condition = whatif.view.spec_of(task).task.restart.condition
+        if condition is not RestartCondition.ANY:
+            return False
+    never_well = status.health in (Health.STARTING, Health.UNHEALTHY)
+    if status.started_at_ms is None or never_well or status.reason is Reason.UNHEALTHY:
+        return True
+    return status.since_ms - status.started_at_ms < policy.monitor_s * 1_000
+
+
+def _healthy_by_ms(
+    whatif: PassState, rollout: Rollout, slot: Slot, task: Task, policy: UpdatePolicy
+) -> int:
+    """Return the task's deadline for being healthy. Time spent waiting for its predecessor does not
+    count."""
+    specs = [whatif.view.spec_of(one).task for one in slot.tasks if one is not task]
+    grace_s = max((spec.stop_grace_period_s for spec in specs), default=0.0)
+    began = max(task.created_at_ms, task.not_before_ms, rollout.since_ms)
+    return began + round((grace_s + policy.healthy_deadline_s) * 1_000)
+
+
+def _too_many(
+    service: Service,
+    policy: UpdatePolicy,
+    failed: Sequence[str],
+    failures: dict[str, str],
+    slots: int,
+) -> str:
+    """Return why the rollout has failed, with the first failure."""
+    bearable = int(policy.max_failure_ratio * slots)
+    found = next(((key, failures[key]) for key in failed if key in failures), None)
+    told = f": {service.spec.name}.{found[0]}: {found[1][:MAX_QUOTED]}" if found else ""
+    return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{told}"
+
+
+def _give_up(
+    whatif: PassState, rollout: Rollout, policy: UpdatePolicy, reason: RolloutReason, message: str
+) -> None:
+    """Roll back if the policy says so and an earlier revision was stable; else pause for a user."""
+    goes_back = (
+        policy.failure_action is FailureAction.ROLLBACK
+        and not rollout.phase.goes_back
+        and rollout.stable_revision != rollout.revision
+    )
+    if goes_back:
+        message = f"revision {rollout.revision} was given up: {message}"
+        whatif.revert(
+            RevertService(
+                service_id=rollout.service_id,
+                edition=rollout.edition,
+                reason=reason,
+                message=message,
+            )
+        )
+        return
+    phase = RolloutPhase.PAUSED
+    if rollout.phase.goes_back:
+        phase = RolloutPhase.ROLLBACK_PAUSED
+        message = f"the rollback failed: {message}"
+    _write(whatif, evolve(rollout, phase=phase, reason=reason, message=message))
+
+
+# --- progress ---------------------------------------------------------------------------------
+
+
+def _counted(
+    whatif: PassState, rollout: Rollout, policy: UpdatePolicy, standing: Standing
+) -> Rollout:
+    """Return the rollout with the number of slots that are well.
+
+    One more such slot restarts the progress deadline and the delay.
+    """
+    well = standing.all_well
+    if well <= rollout.well:
+        return evolve(rollout, well=well)
+    not_before_ms = whatif.now_ms + round(policy.delay_s * 1_000) if policy.delay_s else 0
+    return evolve(rollout, well=well, progressed_at_ms=whatif.now_ms, not_before_ms=not_before_ms)
+
+
+def _is_whole(
+    whatif: PassState,
+    service: Service,
+    slots: int,
+    rollout: Rollout,
+    standing: Standing,
+) -> bool:
+    """Return whether nothing is left to renew or to watch.
+
+    Failed slots and slots that nobody can reach are not waited for.
+    """
+    ahead = [slot for slot in standing.outdated if not _is_on_dead_node(whatif, slot)]
+    if any(key_of(slot) not in rollout.failed for slot in (*ahead, *standing.busy)):
+        return False
+    if slots and not standing.all_well and not rollout.failed:
+        return False  # no slot has shown yet whether the revision works
+    monitor_ms = round(policy_of(whatif.view, service).monitor_s * 1_000)
+    watched_until_ms = max(
+        (
+            began_ms(slot.live, whatif.now_ms) + monitor_ms
+            for slot in standing.well
+            if slot.live is not None and slot.live.created_at_ms >= rollout.started_at_ms
+        ),
+        default=0,
+    )
+    if watched_until_ms > whatif.now_ms:
+        whatif.look_again(service.id, watched_until_ms)
+        return False
+    return True
+
+
+def _is_on_dead_node(whatif: PassState, slot: Slot) -> bool:
+    if slot.node_id is None:
+        return False
+    return whatif.view.nodes[slot.node_id].state is not NodeState.READY
+
+
+def _completed(rollout: Rollout, slots: int) -> Rollout:
+    """Return the rollout as it ends. After a rollback it keeps the reason for going back."""
+    if rollout.phase.goes_back:
+        return evolve(rollout, phase=RolloutPhase.ROLLED_BACK, slots_left=None)
+    failed = f", and {len(rollout.failed)} failed on the way" if rollout.failed else ""
+    return evolve(
+        rollout,
+        phase=RolloutPhase.COMPLETED,
+        reason=RolloutReason.DONE,
+        message=f"{rollout.well} of {slots} slots have revision {rollout.revision}{failed}",
+        slots_left=None,
+    )
+
+
+def _after_step(rollout: Rollout, ahead: int, slots: int) -> Rollout:
+    """Return the rollout as it pauses after a step."""
+    phase = RolloutPhase.ROLLBACK_PAUSED if rollout.phase.goes_back else RolloutPhase.PAUSED
+    message = f"its step is done: {slots - ahead} of {slots} slots have revision {rollout.revision}"
+    return evolve(rollout, phase=phase, reason=RolloutReason.STEP_DONE, message=message)
+
+
+def _stuck(whatif: PassState, service: Service, policy: UpdatePolicy, standing: Standing) -> str:
+    """Return why the rollout makes no progress, as far as the slots show it."""
+    what = f"no further slot became healthy for {policy.progress_deadline_s:g} s"
+    for slot in standing.busy:
+        task = slot.live or slot.latest
+        if task is not None:
+            said = task.status.message or f"it is {task.status.state.label}"
+            return f"{what}: {service.spec.name}.{key_of(slot)}: {said[:MAX_QUOTED]}"
+    held = unmet(whatif.view, service, for_rollout=True)
+    if held is not None:
+        return f"{what}: it {held.message[:MAX_QUOTED]}"
+    for slot in standing.outdated:
+        against = obstacle(whatif, service, slot)
+        if against:
+            return f"{what}: revision {service.revision} finds no node: {against[:MAX_QUOTED]}"
+    return what
+
+
+def _write(whatif: PassState, rollout: Rollout) -> None:
+    whatif.do(
+        SetRollout(
+            service_id=rollout.service_id,
+            edition=rollout.edition,
+            phase=rollout.phase,
+            reason=rollout.reason,
+            message=rollout.message,
+            well=rollout.well,
+            progressed_at_ms=rollout.progressed_at_ms,
+            not_before_ms=rollout.not_before_ms,
+            failed=rollout.failed,
+            slots_left=rollout.slots_left,
+        )
+    )

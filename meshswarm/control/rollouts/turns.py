@@ -1,0 +1,329 @@
+"""Choose the slots to renew next: for a new revision, or to leave a node (`drain`).
+
+A slot that has the current revision is *well* once its task has been running and healthy for long
+enough; until then it is *busy*. A rollout makes at most `parallelism` slots busy at a time, so a
+revision that keeps failing leaves the other slots as they are. Broken slots come first, since
+renewing them interrupts nothing.
+"""
+
+from collections.abc import Sequence
+
+from attrs import frozen
+
+from meshswarm.control.nodes.drain import is_leaving, leaves, moves
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
+from meshswarm.control.scheduling.beside import place_beside
+from meshswarm.control.scheduling.followers import tasks_beside
+from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.services.dependencies import unmet
+from meshswarm.control.services.restart import stays_down
+from meshswarm.control.services.slots import Slot, is_outdated
+from meshswarm.control.volumes.homes import home_of
+from meshswarm.control.volumes.host_volumes import shares_volume
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Service
+from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.store.view import View
+
+SETTLE_MS = 2_000
+"""How long a new task must run before its slot counts as updated, if the service has neither
+`min_healthy_s` nor a health check. Each earlier failure in the slot doubles the time, so that a
+slow crash does not pass for success."""
+
+MAX_DOUBLINGS = 6
+
+MAX_OBSTACLES = 100
+"""How many slots are checked, at most, to find one whose new task has a node. Further slots would
+give the same result."""
+
+
+@frozen(kw_only=True)
+class Turn:
+    """A slot to renew now, and the revision that it gets."""
+
+    slot: Slot
+    revision: int
+    start_first: bool = False
+    """Whether the old task keeps running until the new one is well."""
+
+
+@frozen(kw_only=True)
+class Standing:
+    """A service's slots by how far they are with its current revision."""
+
+    well: tuple[Slot, ...]
+    """Slots whose task has the current revision and has been healthy for long enough."""
+    busy: tuple[Slot, ...]
+    """Slots that are being renewed or are broken, except for those that the rollout has given
+    up."""
+    outdated: tuple[Slot, ...]
+    """Slots with another revision, in the order in which to renew them; only the first ones if
+    there are many."""
+    more_well: int = 0
+    """The number of further slots like those in `well`."""
+    more_outdated: int = 0
+    """The number of further slots like those in `outdated`."""
+
+    @property
+    def all_well(self) -> int:
+        """Return how many slots are well."""
+        return len(self.well) + self.more_well
+
+    @property
+    def all_outdated(self) -> int:
+        """Return how many slots have another revision."""
+        return len(self.outdated) + self.more_outdated
+
+
+def policy_of(view: View, service: Service) -> UpdatePolicy:
+    """Return the policy of the present rollout: `rollback` if it goes back, else `update`."""
+    rollout = view.rollouts.get(service.id)
+    return service.spec.rollback if rollout and rollout.phase.goes_back else service.spec.update
+
+
+def key_of(slot: Slot) -> str:
+    """Return the slot's name within its service, as in `Rollout.failed`."""
+    return str(slot.number) if slot.number else slot.node_id or ""
+
+
+def standing_of(
+    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+) -> Standing:
+    """Return how far the slots, and those in `counted`, are with the current revision.
+
+    If time alone may change the result, the pass is repeated then.
+    """
+    rollout = whatif.view.rollouts.get(service.id)
+    failed = frozenset(rollout.failed if rollout else ())
+    is_first = policy_of(whatif.view, service).order is UpdateOrder.START_FIRST
+    well: list[Slot] = []
+    busy: list[Slot] = []
+    outdated: list[Slot] = []
+    for slot in slots:
+        if is_outdated(slot, service):
+            outdated.append(slot)
+            if is_first and slot.live is not None and slot.stopping:
+                busy.append(slot)  # a new task that was stopped may still run beside the old one
+        elif slot.latest is None or (is_out_of_reach(whatif, service, slot) and not slot.surplus):
+            continue
+        elif is_well(whatif, service, slot):
+            well.append(slot)
+        elif key_of(slot) not in failed or slot.surplus:
+            busy.append(slot)
+    at_once = policy_of(whatif.view, service).parallelism or whatif.room
+    following = counted.next_outdated(failed, min(at_once, whatif.room) + MAX_OBSTACLES + 1)
+    outdated += following
+    outdated.sort(key=lambda slot: (key_of(slot) in failed, _least_missed(slot)))
+    return Standing(
+        well=tuple(well),
+        busy=tuple(busy),
+        outdated=tuple(outdated),
+        more_well=counted.well,
+        more_outdated=counted.outdated - len(following),
+    )
+
+
+def next_turns(
+    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+) -> list[Turn]:
+    """Return the slots to renew now.
+
+    If time alone may change the result, the pass is repeated then.
+    """
+    found = _rollout_turns(whatif, service, slots, counted)
+    if not any(leaves(whatif.view, slot) for slot in slots):
+        return found
+    taken = {key_of(turn.slot) for turn in found}
+    under_way = len(found) + sum(_is_moving(whatif, slot) for slot in slots)
+    rest = [slot for slot in slots if key_of(slot) not in taken]
+    for move in moves(whatif, service, rest, policy_of(whatif.view, service), under_way):
+        task = move.slot.live
+        assert task is not None, "only a live task can leave"
+        turn = Turn(slot=move.slot, revision=task.revision, start_first=move.start_first)
+        found.append(turn)
+    return found
+
+
+def _rollout_turns(
+    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots
+) -> list[Turn]:
+    """Return the slots to renew now for the current revision."""
+    rollout = whatif.view.rollouts.get(service.id)
+    if rollout is not None and rollout.phase.is_paused:
+        return []
+    if not (counted.outdated or any(is_outdated(slot, service) for slot in slots)):
+        return []
+    if unmet(whatif.view, service, for_rollout=True) is not None:
+        return []
+    standing = standing_of(whatif, service, slots, counted)
+    room = _room(whatif, service, rollout, standing)
+    found: list[Turn] = []
+    in_vain = 0
+    for slot in standing.outdated:
+        if len(found) >= room or in_vain >= MAX_OBSTACLES:
+            break
+        working = slot.live if slot.live is not None and slot.live.is_healthy else None
+        if working is not None and not whatif.may_replace(working):
+            continue
+        if obstacle(whatif, service, slot):
+            in_vain += 1
+            continue
+        if working is not None:
+            whatif.replaced.add(working.id)
+        start_first = starts_first(whatif.view, service, slot)
+        found.append(Turn(slot=slot, revision=service.revision, start_first=start_first))
+    return found
+
+
+def _room(whatif: PassState, service: Service, rollout: Rollout | None, standing: Standing) -> int:
+    """Return how many slots the rollout may renew now."""
+    parallelism = policy_of(whatif.view, service).parallelism
+    room = parallelism - len(standing.busy) if parallelism else standing.all_outdated
+    if rollout is None:
+        return room
+    if room > 0 and rollout.not_before_ms > whatif.now_ms:
+        whatif.look_again(service.id, rollout.not_before_ms)
+        return 0
+    return room if rollout.slots_left is None else min(room, rollout.slots_left)
+
+
+# --- one slot ---------------------------------------------------------------------------------
+
+
+def starts_first(view: View, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's new task starts beside the old one.
+
+    It does not if the old task is unhealthy, or if both would use the same volume.
+    """
+    if policy_of(view, service).order is UpdateOrder.STOP_FIRST or slot.live is None:
+        return False
+    old, new, live = view.spec_of(slot.live).task, service.spec.task, slot.live
+    if not live.is_healthy or live.status.has_unnamed_volumes:
+        return False
+    return not shares_volume(old, new, service.spec.name, str(slot.number))
+
+
+def obstacle(whatif: PassState, service: Service, slot: Slot) -> str:
+    """Return why the slot's new task would find no node; empty if nothing keeps the slot from its
+    turn.
+
+    A slot without a healthy task has nothing to lose, so it may be renewed anyway; but a global
+    service's slot must wait for its node.
+    """
+    works = slot.live is not None and slot.live.is_healthy
+    if not works and slot.node_id is None:
+        return ""
+    beside = slot.live if starts_first(whatif.view, service, slot) else None
+    without = frozenset(task.id for task in slot.tasks if task is not beside)
+    spec, name = service.spec.task, service.spec.name
+    if spec.anchor_service is not None:
+        return place_beside(whatif, service, slot, spec, without).against
+    without |= frozenset(tasks_beside(whatif.view, name, slot.number))
+    home = home_of(whatif, service, slot.number, spec)
+    return why_nowhere(whatif, spec, name, without, only=slot.node_id, home=home)
+
+
+def is_out_of_reach(whatif: PassState, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's state says nothing about the current revision.
+
+    That is so if its node is down, or, in a global service, not ready. It is also so if no node
+    takes its task, unless a rollout has stopped an older task that had a node.
+    """
+    if slot.node_id is not None:
+        return whatif.view.nodes[slot.node_id].state is not NodeState.READY
+    task = slot.live
+    if task is None:
+        return False
+    if task.node_id is not None:
+        node = whatif.view.nodes.get(task.node_id)
+        return node is not None and node.state is NodeState.DOWN
+    return not any(
+        one.revision != service.revision
+        and one.node_id is not None
+        and one.desired >= DesiredState.SHUTDOWN
+        for one in slot.tasks
+    )
+
+
+def is_well(whatif: PassState, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's only task has been healthy for long enough, or has completed for
+    good."""
+    task = slot.live
+    if task is None:
+        latest, policy = slot.latest, service.spec.task.restart
+        is_over = stays_down(slot, policy, service.revision) is not None
+        return latest is not None and is_over and latest.status.state is TaskState.COMPLETE
+    if not has_proved_itself(whatif, service, task):
+        return False
+    order = policy_of(whatif.view, service).order
+    return order is UpdateOrder.STOP_FIRST or not (slot.stopping or slot.surplus)
+
+
+def has_proved_itself(whatif: PassState, service: Service, task: Task) -> bool:
+    """Return whether the task has been running and healthy for long enough.
+
+    If not yet, the pass is repeated then.
+    """
+    at_ms = settles_at_ms(task, policy_of(whatif.view, service), whatif.now_ms)
+    if at_ms is None:
+        return False
+    if at_ms > whatif.now_ms:
+        whatif.look_again(service.id, at_ms)
+        return False
+    return True
+
+
+def settles_at_ms(task: Task, policy: UpdatePolicy, now_ms: int) -> int | None:
+    """Return when the task has been healthy for long enough; None while it is not running or not
+    healthy."""
+    if not task.is_healthy:
+        return None
+    least_ms = SETTLE_MS
+    if policy.min_healthy_s is not None:
+        least_ms = round(policy.min_healthy_s * 1_000)
+    elif task.status.health is Health.HEALTHY and task.attempt == 0:
+        return 0
+    return began_ms(task, now_ms) + (least_ms << min(task.attempt, MAX_DOUBLINGS))
+
+
+def is_settled(whatif: PassState, task: Task) -> bool:
+    """Return whether the task has been healthy for long enough, and its rollout no longer watches
+    it."""
+    policy = policy_of(whatif.view, whatif.view.services[task.service_id])
+    at_ms = settles_at_ms(task, policy, whatif.now_ms)
+    began = max(task.status.since_ms, task.created_at_ms)
+    watched_until_ms = began + round(1_000 * policy.monitor_s)
+    return at_ms is not None and max(at_ms, watched_until_ms) <= whatif.now_ms
+
+
+def began_ms(task: Task, now_ms: int) -> int:
+    """Return since when the task has been running.
+
+    If the agent's clock contradicts log time, the task's creation counts instead.
+    """
+    since_ms = task.status.since_ms
+    return since_ms if task.created_at_ms <= since_ms <= now_ms else task.created_at_ms
+
+
+def _is_moving(whatif: PassState, slot: Slot) -> bool:
+    """Return whether the slot is on the way to a new node.
+
+    That is: its task is starting there for the first time, or an older task beside it still has to
+    leave.
+    """
+    task = slot.live
+    if task is None or task.node_id is None:
+        return False
+    if any(is_leaving(whatif.view, one) for one in slot.surplus):
+        return True
+    if is_leaving(whatif.view, task):
+        return False
+    return not task.attempt and not task.is_healthy
+
+
+def _least_missed(slot: Slot) -> tuple[bool, bool, int, str]:
+    """Sort slots without a live task first, then those with an unhealthy one, then by number."""
+    task = slot.live
+    return (task is not None, task is not None and task.is_healthy, slot.number, slot.node_id or "")

@@ -1,0 +1,110 @@
+"""Place followers: each starts on the node of its anchor, or waits (see `followers`)."""
+
+from collections.abc import Collection
+
+from attrs import evolve, frozen
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import refusal
+from meshswarm.control.scheduling.followers import anchor_of, is_cut_off
+from meshswarm.control.scheduling.loads import Load, load_of
+from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.slots import Slot
+from meshswarm.control.volumes.homes import home_of
+from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.node import Availability, Node
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.commands import SetDesired
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class Beside:
+    """The anchor beside which a follower would start, and whether it can."""
+
+    anchor: Task | None = None
+    """The anchor's task; None if no such task has a node."""
+    node: Node | None = None
+    """The anchor's node. It counts as active here, even if it is paused or drained."""
+    load: Load = Load()
+    """The node's load, without the tasks that the follower replaces."""
+    against: str = ""
+    """Why the follower cannot start there now; empty if it can."""
+    needs_user: bool = False
+    """Whether the follower waits until a user changes something."""
+
+
+def next_beside(view: View, service: Service, slot: Slot) -> Beside | None:
+    """Return where the slot's next task would start.
+
+    Return None if the service follows no other, or if nothing will replace the slot's last task.
+    """
+    spec, latest = service.spec.task, slot.latest
+    if spec.anchor_service is None:
+        return None
+    if slot.live is None and latest is not None:
+        policy = restart_of(service, view.spec_of(latest).task)
+        if stays_down(slot, policy, service.revision) is not None:
+            return None
+    stopping = [task.id for task in slot.stopping]
+    return place_beside(PassState(view, view.clock_ms), service, slot, spec, stopping)
+
+
+def place_beside(
+    whatif: PassState,
+    service: Service,
+    slot: Slot,
+    spec: TaskSpec,
+    without: Collection[TaskId] = (),
+) -> Beside:
+    """Return where the slot's next task with this spec runs; ignore the tasks in `without`."""
+    view, name = whatif.view, service.spec.name
+    anchor = anchor_of(view, spec, slot.number, slot.node_id)
+    if anchor is None or anchor.node_id is None:
+        return _without_anchor(view, spec, slot)
+    # A paused or drained node takes no new tasks, but a follower must be beside its anchor.
+    node = evolve(view.nodes[anchor.node_id], availability=Availability.ACTIVE)
+    load = load_of(view, node.id, without=without)
+    found = refusal(node, spec, load, name)
+    against = "" if found is None else f"it runs beside {anchor.name} on {node.name}, which {found}"
+    home = home_of(whatif, service, slot.number, spec)
+    if not against and home is not None and home.is_firm and node.id not in home.nodes:
+        volumes = ", ".join(volume for volume, _ in home.places)
+        against = (
+            f"it runs beside {anchor.name} on {node.name}, which lacks its data ({volumes}); "
+            f"to have both start where the data is: "
+            f"`meshswarm service restart {spec.anchor_service}`"
+        )
+    return Beside(anchor=anchor, node=node, load=load, against=against)
+
+
+def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:
+    """Return why the slot has no anchor yet."""
+    name = spec.anchor_service or ""
+    anchor = view.service_named(name)
+    whose = f"whose {spec.shared} it shares"
+    if anchor is None:
+        missing = f"it waits for {name}, {whose}: there is no such service"
+        return Beside(against=missing, needs_user=True)
+    if slot.number > anchor.spec.replicas:
+        replicas = f"{anchor.spec.replicas} replica{'s' if anchor.spec.replicas != 1 else ''}"
+        return Beside(
+            against=f"it waits for {name}.{slot.number}, {whose}: {name} has {replicas}; "
+            f"`meshswarm service scale {name}={slot.number}` starts it",
+            needs_user=True,
+        )
+    where = view.nodes[slot.node_id].name if slot.node_id else slot.number
+    return Beside(against=f"it waits until {name}.{where}, {whose}, has a node")
+
+
+def end_cut_off(whatif: PassState, service_id: ServiceId) -> None:
+    """Stop the service's tasks whose anchors have ended or are stopping.
+
+    Their successors start beside the new anchors.
+    """
+    view = whatif.view
+    for task_id in sorted(view.tasks_by_service.get(service_id, ())):
+        task = whatif.view.tasks[task_id]
+        if task.is_live and is_cut_off(whatif.view, task):
+            whatif.do(SetDesired(task_id=task_id, desired=DesiredState.SHUTDOWN))

@@ -1,0 +1,260 @@
+"""Preempt: stop less important tasks when a more important one finds no node.
+
+This happens only if nothing else helps. As few tasks as possible are stopped, the least important
+first. No service loses more tasks than its budget allows, and a task that nothing would replace is
+never stopped.
+
+The freed resources are kept for the waiting task. Tasks that are being preempted or removed count
+as gone, so that no second task is stopped for the same waiting one. The successor of a preempted
+task has no claim on the old place.
+"""
+
+import heapq
+from collections.abc import Collection, Iterable, Sequence
+
+from attrs import frozen
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, suits
+from meshswarm.control.scheduling.followers import anchors_of
+from meshswarm.control.scheduling.loads import more_of
+from meshswarm.control.scheduling.max_skew import Skew, skew_of
+from meshswarm.control.volumes.host_volumes import held_by
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.node import Node
+from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec, TaskSpec
+from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.store.commands import SetDesired
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True, order=True)
+class _Offer:
+    """The offer of one node to the waiting task: the tasks that must stop there, if any."""
+
+    highest: int
+    """Priority of the most important victim."""
+    number: int
+    node: str
+    victims: tuple[TaskId, ...]
+    node_id: NodeId
+
+
+def make_room(
+    whatif: PassState,
+    service: Service,
+    spec: TaskSpec,
+    waiting: Sequence[TaskId],
+    only: Collection[NodeId] | None = None,
+) -> None:
+    """Stop the tasks that must make way for the waiting ones, and keep their resources free.
+
+    `only` limits the search to these nodes. A global service has no waiting tasks: an id in
+    `waiting` then stands for a slot.
+    """
+    outranked = lesser(whatif.view, service.spec.priority)
+    # A follower's anchors never make way: it could not start without their network.
+    outranked -= {anchor.id for anchor in anchors_of(whatif.view, service)}
+    if not outranked:
+        return
+    whatif.promised.difference_update(waiting)
+    whatif.release(waiting)
+    preemption = _Preemption(whatif, service.spec.name, spec, outranked)
+    suited = suits(spec)
+    skew = skew_of(whatif, spec, service.spec.name) if only is None else None
+    nodes = [
+        node
+        for node in whatif.candidates(spec)
+        if (only is None or node.id in only) and (suited is None or suited(node))
+    ]
+    offers = [offer for node in nodes if (offer := preemption.offer(node)) is not None]
+    heapq.heapify(offers)
+    for task_id in waiting:
+        # An earlier offer may have used up a service's budget, so `_best` checks each offer again.
+        best = _best(whatif, preemption, offers, skew)
+        if best is None:
+            return
+        preemption.take(best, task_id)
+        if skew is not None:
+            skew.note(whatif.view.nodes[best.node_id])
+        whatif.promised.add(task_id)
+        further = preemption.offer(whatif.view.nodes[best.node_id])
+        if further is not None:
+            heapq.heappush(offers, further)
+
+
+def _best(
+    whatif: PassState, preemption: "_Preemption", offers: list[_Offer], skew: Skew | None
+) -> _Offer | None:
+    """Take the best offer off the heap, checked again; None if no offer is left.
+
+    Offers of nodes that would get too far ahead of others (`max_skew`) stay on the heap.
+    """
+    ahead: list[_Offer] = []
+    try:
+        return _next_best(whatif, preemption, offers, skew, ahead)
+    finally:
+        for offer in ahead:
+            heapq.heappush(offers, offer)
+
+
+def _next_best(
+    whatif: PassState,
+    preemption: "_Preemption",
+    offers: list[_Offer],
+    skew: Skew | None,
+    ahead: list[_Offer],
+) -> _Offer | None:
+    """Return the best offer, and move those that `skew` forbids to `ahead`."""
+    while offers:
+        best = heapq.heappop(offers)
+        if skew is not None and skew.against(whatif.view.nodes[best.node_id]) is not None:
+            ahead.append(best)
+            continue
+        renewed = preemption.offer(whatif.view.nodes[best.node_id])
+        if renewed is not None and renewed <= best:
+            return renewed
+        if renewed is not None:
+            heapq.heappush(offers, renewed)
+    return None
+
+
+def lesser(view: View, priority: int) -> frozenset[ServiceId]:
+    """Return the services with a smaller priority."""
+    return frozenset(s.id for s in view.services.values() if s.spec.priority < priority)
+
+
+class _Preemption:
+    """The search for tasks to stop, on nodes as they will be once all stopping tasks have
+    stopped."""
+
+    def __init__(
+        self, whatif: PassState, name: str, spec: TaskSpec, lesser: Collection[ServiceId]
+    ) -> None:
+        self._whatif = whatif
+        self._name, self._spec = name, spec
+        self._lesser = lesser
+        self._filters = filters_by_load(spec)
+        self._more = more_of(spec, name)
+        self._budgets: dict[ServiceId, float] = {}
+
+    def offer(self, node: Node) -> _Offer | None:
+        """Return the fewest tasks that must stop on the node for one more task; None if that cannot
+        help."""
+        tasks = self._whatif.view.tasks_on(node.id)
+        may_stop = self._may_stop(tasks)
+        if not self._fits(node, tasks, may_stop):
+            return None
+        victims: list[Task] = []
+        while not self._fits(node, tasks, victims):
+            victims.append(may_stop[len(victims)])
+        for victim in sorted(victims, key=self._worth, reverse=True):
+            spared = [one for one in victims if one is not victim]
+            if self._fits(node, tasks, spared):
+                victims = spared
+        return _Offer(
+            highest=max((self._priority(one) for one in victims), default=-(1 << 62)),
+            number=len(victims),
+            node=node.name,
+            victims=tuple(one.id for one in victims),
+            node_id=node.id,
+        )
+
+    def take(self, offer: _Offer, task_id: TaskId) -> None:
+        """Stop the offer's victims, and keep the resources for the waiting task."""
+        for victim in offer.victims:
+            service_id = self._whatif.view.tasks[victim].service_id
+            self._budgets[service_id] -= 1
+            self._whatif.disturbed.add(service_id)
+            self._whatif.do(
+                SetDesired(task_id=victim, desired=DesiredState.SHUTDOWN, reason=Reason.PREEMPTED)
+            )
+        self._whatif.hold(offer.node_id, task_id, self._more)
+
+    def _may_stop(self, tasks: Iterable[Task]) -> list[Task]:
+        """Return the tasks that may be stopped, the least important first."""
+        found: list[Task] = []
+        used: dict[ServiceId, int] = {}
+        for task in sorted(tasks, key=self._worth):
+            if task.service_id not in self._lesser or not task.is_live:
+                continue
+            restart = self._whatif.view.spec_of(task).task.restart
+            spent = used.get(task.service_id, 0)
+            if restart.condition is RestartCondition.NONE or spent >= self._budget(task.service_id):
+                continue
+            used[task.service_id] = spent + 1
+            found.append(task)
+        return found
+
+    def _fits(self, node: Node, tasks: Iterable[Task], victims: Sequence[Task]) -> bool:
+        """Return whether the node takes one more task once the victims, and tasks that leave
+        anyway, are gone."""
+        gone = {task.id for task in victims} | {task.id for task in tasks if _leaves_room(task)}
+        load = self._whatif.load_without(node.id, gone)
+        return first_refusal(self._filters, node, self._spec, load, self._name) is None
+
+    def _worth(self, task: Task) -> tuple[int, bool, int, str]:
+        """Sort tasks by who makes way first.
+
+        The order is: the smallest priority, then tasks that may start elsewhere, then the youngest.
+        """
+        is_held = bool(held_by(self._whatif.view, task))
+        return (self._priority(task), is_held, -task.created_at_ms, task.id)
+
+    def _priority(self, task: Task) -> int:
+        service = self._whatif.view.services.get(task.service_id)
+        return service.spec.priority if service else 0
+
+    def _budget(self, service_id: ServiceId) -> float:
+        """Return how many more of the service's tasks may be missing."""
+        if service_id not in self._budgets:
+            service = self._whatif.view.services[service_id]
+            self._budgets[service_id] = budget_of(self._whatif.view, service)
+        return self._budgets[service_id]
+
+
+def _leaves_room(task: Task) -> bool:
+    """Return whether the task stops and leaves its resources to others: no successor has a claim on
+    them."""
+    return task.desired is DesiredState.REMOVE or (
+        task.desired > DesiredState.RUNNING and task.ending is Reason.PREEMPTED
+    )
+
+
+def budget_of(view: View, service: Service) -> float:
+    """Return how many more slots of the service may be left without a healthy task.
+
+    Infinite if the service has no limit. A slot that has two healthy tasks during a move does not
+    make up for another slot.
+    """
+    spec = service.spec
+    if spec.max_unavailable is None and spec.max_unavailable_percent is None:
+        return float("inf")
+    tasks = [view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ())]
+    work = {task.slot or task.node_id for task in tasks if task.is_live and task.is_healthy}
+    wanted = _wanted(spec, tasks)
+    return most_missing(spec, wanted) - max(0, wanted - len(work))
+
+
+def most_missing(spec: ServiceSpec, wanted: int) -> float:
+    """Return how many of `wanted` tasks the controllers may stop at a time; infinite without a
+    limit.
+
+    A percentage is rounded down, but to no less than 1, unless it is 0: otherwise no task of a
+    small service could ever be moved.
+    """
+    if spec.max_unavailable_percent is not None:
+        return wanted * spec.max_unavailable_percent // 100 or min(1, spec.max_unavailable_percent)
+    return float("inf") if spec.max_unavailable is None else spec.max_unavailable
+
+
+def _wanted(spec: ServiceSpec, tasks: Iterable[Task]) -> int:
+    """Return how many slots should have a task.
+
+    In a global service, slots whose task was preempted count too.
+    """
+    if spec.mode is Mode.REPLICATED:
+        return spec.replicas
+    if spec.mode is Mode.GLOBAL:
+        return len({task.node_id for task in tasks if task.desired is not DesiredState.REMOVE})
+    return len({task.slot or task.node_id for task in tasks if task.is_live})

@@ -1,0 +1,468 @@
+"""Place each task on a node, where it stays for life, or say why no node takes it.
+
+Identical tasks are placed as one group. Every node is judged once and kept in a heap, so k tasks on
+n nodes cost n + k log n.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import cache
+
+from attrs import evolve, frozen
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import (
+    BY_RUNTIME,
+    Refusal,
+    filters_by_load,
+    filters_by_more,
+    first_refusal,
+    gets_image,
+    granted,
+    in_one_sentence,
+    is_let_in,
+    refusal,
+    suits,
+    value_of,
+)
+from meshswarm.control.scheduling.followers import followers_of, tasks_beside, with_followers
+from meshswarm.control.scheduling.loads import Load, more_of
+from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.preempt import lesser, make_room
+from meshswarm.control.scheduling.score import Score, Standing, recent_failures
+from meshswarm.control.scheduling.spread_tree import Path, branches
+from meshswarm.control.volumes.homes import Home, home_of, is_being_left, opened, why_not_home
+from meshswarm.control.volumes.transfer_locks import UNLOCKED, locked_nodes
+from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.node import Node
+from meshswarm.model.resources import DeviceGrant
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.commands import AssignTask, CreateTask, ExplainTask
+from meshswarm.store.view import View, task_order
+
+MAX_MESSAGE = 1_000
+"""How many characters an explanation may have (the limit of `TaskStatus.message`)."""
+
+WAITS_FOR_ROOM = "less important tasks are stopping to make room for it"
+"""The message of a task for which others make way."""
+
+Waiting = CreateTask | Task
+"""A task that needs a node: one that is not created yet, or one that has waited before."""
+
+
+@frozen(kw_only=True)
+class Group:
+    """Tasks of one service that have the same needs."""
+
+    service: Service
+    revision: int
+    spec: TaskSpec
+    members: Sequence[Waiting]
+    predecessors: frozenset[TaskId]
+    """Tasks whose resources are free before the members start."""
+    home: Home | None = None
+    """The nodes that have the members' volumes; None if they may start anywhere."""
+    locked: frozenset[NodeId] = UNLOCKED
+    """The nodes that a transfer of volumes closes to the members."""
+
+    @property
+    def name(self) -> str:
+        """Return the service's full name."""
+        return self.service.spec.name
+
+
+def place(whatif: PassState, service_id: ServiceId, drafts: Sequence[CreateTask]) -> None:
+    """Create the drafted tasks, and give them and the service's waiting tasks nodes if possible."""
+    service = whatif.view.services.get(service_id)
+    if service is None or not (drafts or service_id in whatif.view.unplaced):
+        return
+    tasks = _wanting(whatif, service, drafts)
+    finished = whatif.slots_of(service_id).finished
+    left: list[tuple[Group, Sequence[Waiting]]] = []
+
+    @cache  # in a rollout, each slot may be a group of its own
+    def failures_of(revision: int) -> Counter[NodeId]:
+        listed = recent_failures(tasks, revision, whatif.now_ms)
+        return listed + finished.recent_failures(revision, whatif.now_ms)
+
+    for group in _groups(whatif, service, tasks, drafts):
+        failures = failures_of(group.revision)
+        members = _place_group(whatif, group, failures)
+        if members and group.home is not None and not group.home.is_firm:
+            group = evolve(group, members=members, home=None)
+            members = _place_group(whatif, group, failures)
+        left.append((group, members))
+    for group, members in left:
+        if members:
+            _leave_waiting(whatif, group, members)
+
+
+def _wanting(whatif: PassState, service: Service, drafts: Sequence[CreateTask]) -> list[Task]:
+    """Return the service's tasks that may need something, and the tasks that the drafts replace.
+
+    Of the waiting tasks, return no more than this pass can place, unless other tasks may have to
+    make way for them.
+    """
+    slots = whatif.slots_of(service.id)  # slots at rest need nothing
+    most = whatif.room + 1
+    is_long = slots.waiting > most and not lesser(whatif.view, service.spec.priority)
+    is_long &= _are_alike(whatif.view, service)
+    most = most if is_long else slots.waiting
+    waiting = [row for one in slots.waiting_revisions for row in slots.waiting_rows(one, most)]
+    before = slots.rows_of(draft.slot for draft in drafts if draft.slot in slots.left)
+    return [*slots.restless_rows(), *before, *waiting]
+
+
+def explain_waiting(whatif: PassState, service_id: ServiceId) -> None:
+    """Write why each waiting task of the service has no node, if the reason has changed."""
+    told: dict[tuple[int, Home | None], str] = {}
+    for task in _unexplained(whatif, service_id):
+        reason, message = Reason.WAITS_FOR_ROOM, WAITS_FOR_ROOM
+        if task.id not in whatif.promised:
+            spec, home = whatif.view.spec_of(task).task, home_of_task(whatif, task)
+            if (task.revision, home) not in told:
+                why = why_nowhere(whatif, spec, task.service_name, home=home)
+                told[task.revision, home] = why
+            reason, message = _reason_of(home), told[task.revision, home]
+        if message and message != task.status.message:
+            whatif.do(ExplainTask(task_id=task.id, reason=reason, message=message))
+
+
+def _reason_of(home: Home | None) -> Reason:
+    return Reason.VOLUME_TRANSFER if home and home.transfer else Reason.NO_SUITABLE_NODE
+
+
+def _are_alike(view: View, service: Service) -> bool:
+    """Return whether no slot of the service has volumes that decide where it goes."""
+    if service.spec.task.mounts or followers_of(view, service.spec.name):
+        return False
+    return all(held.unnamed_of != service.id for held in view.held_volumes.values())
+
+
+def _unexplained(whatif: PassState, service_id: ServiceId) -> list[Task]:
+    """Return the waiting tasks of the service that may need another message.
+
+    Some tasks with the right message may be among them.
+    """
+    service, slots = whatif.view.services.get(service_id), whatif.slots_of(service_id)
+    if service is None or whatif.promised or not _are_alike(whatif.view, service):
+        ids = whatif.view.unplaced.get(service_id, ())
+        return sorted((whatif.view.tasks[task_id] for task_id in ids), key=task_order)
+    rows = [task for task in slots.restless_rows() if task.node_id is None and task.is_live]
+    for number in slots.waiting_revisions:
+        spec = whatif.view.revisions[service_id][number].task
+        why = why_nowhere(whatif, spec, service.spec.name)
+        rows += slots.waiting_rows(number, whatif.room + 1, unless_told=why)
+    return sorted(rows, key=task_order)
+
+
+def why_nowhere(
+    whatif: PassState,
+    spec: TaskSpec,
+    name: str,
+    without: Collection[TaskId] = (),
+    only: NodeId | None = None,
+    home: Home | None = None,
+) -> str:
+    """Return why no node takes a task of the named service; empty if one does.
+
+    `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
+    no other nodes count.
+    """
+    whole = with_followers(whatif.view, name, spec)
+    why = _why_nowhere(whatif, whole, name, without, only, home)
+    if not why or whole is spec or why == _why_nowhere(whatif, spec, name, without, only, home):
+        return why[:MAX_MESSAGE]
+    others = ", ".join(one.spec.name for one in followers_of(whatif.view, name))
+    beside = f" (a node must suit {others} too: they run beside it)"
+    return why[: MAX_MESSAGE - len(beside)] + beside
+
+
+def _why_nowhere(
+    whatif: PassState,
+    spec: TaskSpec,
+    name: str,
+    without: Collection[TaskId],
+    only: NodeId | None,
+    home: Home | None,
+) -> str:
+    if home is not None and home.is_firm:
+        aside = _nodes_of(whatif, without)
+        loads = {node_id: _load(whatif, node_id, without, aside) for node_id in home.nodes}
+        return why_not_home(whatif.view, home, spec, name, loads, whatif.now_ms)
+    nodes = whatif.view.sorted_nodes() if only is None else [whatif.view.nodes[only]]
+    aside = _nodes_of(whatif, without)
+    skew = skew_of(whatif, spec, name, without) if only is None else None
+    found: list[Refusal] = []
+    for node in nodes:
+        against = refusal(node, spec, _load(whatif, node.id, without, aside), name)
+        if against is None and skew is not None:
+            against = skew.against(node)
+        if against is None:
+            return ""
+        found.append(against)
+    return in_one_sentence(found)
+
+
+def home_of_task(whatif: PassState, task: Task) -> Home | None:
+    """Return the nodes that have the volumes of the task's slot; None if it may start anywhere."""
+    service, spec = whatif.view.services.get(task.service_id), whatif.view.spec_of(task).task
+    return None if service is None else home_of(whatif, service, task.slot, spec)
+
+
+# --- groups -----------------------------------------------------------------------------------
+
+
+def _groups(
+    whatif: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+) -> list[Group]:
+    """Return the waiting and drafted tasks in groups, in the order in which to place them."""
+    stopping: dict[int, list[TaskId]] = {}
+    waiting: list[Task] = []
+    for task in tasks:
+        if task.status.state >= TaskState.COMPLETE:
+            continue
+        if task.desired > DesiredState.RUNNING:
+            if task.ending is not Reason.PREEMPTED:
+                stopping.setdefault(task.slot, []).append(task.id)
+        elif task.node_id is None:
+            waiting.append(task)
+    members: dict[tuple[int, frozenset[TaskId], Home | None, frozenset[NodeId]], list[Waiting]]
+    members = {}
+    revisions = whatif.view.revisions[service.id]
+    everyone: list[Waiting] = [*_by_claim(whatif, waiting), *drafts]
+    if followers_of(whatif.view, service.spec.name):
+        for one in everyone:
+            beside = tasks_beside(whatif.view, service.spec.name, one.slot)
+            stopping.setdefault(one.slot, []).extend(beside)
+    for one in everyone:
+        leaving = stopping.get(one.slot) if stopping else None
+        predecessors = frozenset(leaving) if leaving else _NOBODY
+        home = home_of(whatif, service, one.slot, revisions[one.revision].task)
+        locked = locked_nodes(
+            whatif.view, revisions[one.revision].task, service.spec.name, one.slot
+        )
+        if home is not None and home.transfer:
+            locked |= home.nodes
+        members.setdefault((one.revision, predecessors, home, locked), []).append(one)
+    groups = [
+        Group(
+            service=service,
+            revision=revision,
+            spec=with_followers(whatif.view, service.spec.name, revisions[revision].task),
+            members=group,
+            predecessors=predecessors,
+            home=home,
+            locked=locked,
+        )
+        for (revision, predecessors, home, locked), group in members.items()
+    ]
+    # Tasks that fit one node only are placed first.
+    groups.sort(key=lambda group: 2 if group.home is None else not group.home.is_firm)
+    return groups
+
+
+_NOBODY: frozenset[TaskId] = frozenset()
+
+
+def _by_claim(whatif: PassState, tasks: Sequence[Task]) -> list[Task]:
+    """Sort the tasks, starting with those for which others made way.
+
+    Otherwise other tasks could take the freed resources.
+    """
+    told, promised = Reason.WAITS_FOR_ROOM, whatif.promised
+    ordered = sorted(tasks, key=_waiting_order)
+    first = [t for t in ordered if t.status.reason is told or t.id in promised]
+    if not first:
+        return ordered
+    claims = {task.id for task in first}
+    return first + [task for task in ordered if task.id not in claims]
+
+
+def _waiting_order(task: Task) -> tuple[int, int, str]:
+    """Sort tasks without a node as `task_order` does, but faster."""
+    return (task.slot, task.created_at_ms, task.id)
+
+
+def _place_group(whatif: PassState, group: Group, failures: Counter[NodeId]) -> Sequence[Waiting]:
+    """Give the group's tasks the best nodes; return the tasks that no node takes.
+
+    The commands are applied together at the end.
+    """
+    spec, name = group.spec, group.name
+    standing = Standing(spec, name, failures)
+    aside = _nodes_of(whatif, group.predecessors)
+    suited, by_load = suits(spec), filters_by_load(spec)
+    follow = _Following(whatif, group, standing, aside)
+    skew = skew_of(whatif, spec, name) if group.home is None else None
+    tree = branches(_counts(whatif, group), None if skew is None else (skew.tasks, skew.most))
+
+    add, score, known = tree.add, standing.score, whatif.loads
+    path_of = _path_of(spec)
+    asks_only_to_be_let_in = by_load in ((is_let_in,), (gets_image, is_let_in))
+    # This loop can see thousands of nodes for each of thousands of groups, so it avoids every call
+    # that it can.
+    for node in _candidates(whatif, group):
+        if suited is not None and not suited(node):
+            continue
+        load = known.get(node.id)
+        if load is None or aside:
+            load = _load(whatif, node.id, group.predecessors, aside)
+        is_let_in_by_all = asks_only_to_be_let_in and not (
+            load.shunned or node.description.low_disk
+        )
+        if is_let_in_by_all or first_refusal(by_load, node, spec, load, name) is None:
+            add(path_of(node) if path_of else (), score(node, load))
+
+    most, bound = min(whatif.room, len(group.members)), follow.bound
+    take = follow.take_like if follow.is_plain else follow.take
+    while tree and len(bound) < most:
+        tree.take(take)
+    whatif.do_all(bound, {n: load for n, load in follow.loads().items() if n not in aside})
+    whatif.is_full |= bool(tree) and len(bound) < len(group.members)
+    return group.members[len(bound) :]
+
+
+def _candidates(whatif: PassState, group: Group) -> Sequence[Node]:
+    """Return the nodes that are ready for the group's members, in no order."""
+    home, spec = group.home, group.spec
+    if home is None:
+        ready = whatif.candidates(spec)
+        return [node for node in ready if node.id not in group.locked] if group.locked else ready
+    rows = (whatif.view.nodes.get(node_id) for node_id in home.nodes - group.locked)
+    nodes = [
+        opened(home, node, whatif.now_ms)
+        for node in rows
+        if node is not None and not is_being_left(whatif.view, node.id, group.name)
+    ]
+    return [node for node in nodes if first_refusal(BY_RUNTIME, node, spec, Load(), "") is None]
+
+
+class _Following:
+    """Gives a group's members their nodes one by one, and keeps track of the nodes' loads."""
+
+    def __init__(
+        self, whatif: PassState, group: Group, standing: Standing, aside: Collection[NodeId | None]
+    ) -> None:
+        spec, name = group.spec, group.name
+        self.bound: list[CreateTask | AssignTask] = []
+        self._whatif, self._group, self._aside = whatif, group, aside
+        self._nodes, self._score = whatif.view.nodes, standing.score
+        own = whatif.view.revisions[group.service.id][group.revision].task
+        self._own_devices = len(own.devices)
+        """How many of the spec's devices are for the members. The rest are for followers, which get
+        them when they start."""
+        self._by_more, self._more = filters_by_more(spec, name), more_of(spec, name)
+        self._loads: dict[NodeId, Load] = {}
+        self._placed: dict[NodeId, int] = {}
+        self.is_plain = not (self._by_more or spec.devices or spec.placement.affinities)
+        """Whether no member can keep the next one off a node. The nodes' loads are then counted
+        only once, at the end."""
+
+    def loads(self) -> dict[NodeId, Load]:
+        """Return the loads of the nodes that got members."""
+        for node_id, times in self._placed.items():
+            self._loads[node_id] = self._loads[node_id].plus(self._more, times=times)
+        self._placed.clear()
+        return self._loads
+
+    def take_like(self, node_id: NodeId) -> Score | None:
+        """Give the node the next member of a plain group; return the node's score for one more."""
+        load = self._loads.get(node_id)
+        if load is None:
+            load = self._loads[node_id] = self._load(node_id)
+        members, bound = self._group.members, self.bound
+        bound.append(_bound(members[len(bound)], node_id, ()))
+        self._placed[node_id] = times = self._placed.get(node_id, 0) + 1
+        return self._score(self._nodes[node_id], load, times)
+
+    def take(self, node_id: NodeId) -> Score | None:
+        """Give the node the next member; return its score for one more, None if it takes no
+        more."""
+        spec, name = self._group.spec, self._group.name
+        node, load = self._nodes[node_id], self._loads.get(node_id)
+        if load is None:
+            load = self._load(node_id)
+        devices = granted(node, spec, load) if spec.devices else ()
+        own = devices[: self._own_devices]
+        self.bound.append(_bound(self._group.members[len(self.bound)], node_id, own))
+        load = self._loads[node_id] = load.plus(self._more, devices)
+        if first_refusal(self._by_more, node, spec, load, name) is not None:
+            return None
+        return self._score(node, load)
+
+    def _load(self, node_id: NodeId) -> Load:
+        return _load(self._whatif, node_id, self._group.predecessors, self._aside)
+
+
+def _counts(whatif: PassState, group: Group) -> list[Mapping[Path, int]]:
+    """Count the service's tasks on the nodes with each label value.
+
+    There is one mapping for each label to spread over. The keys of the second one have the values
+    of the first two labels, and so on.
+    """
+    found: list[Counter[Path]] = [Counter() for _ in group.spec.placement.spread_over]
+    path_of = _path_of(group.spec)
+    nodes = whatif.view.nodes.values() if path_of else ()
+    for node in nodes:
+        live = whatif.load_of(node.id).live_of(group.name)
+        if live and path_of:
+            path = path_of(node)
+            for depth, counts in enumerate(found, 1):
+                counts[path[:depth]] += live
+    return list(found)
+
+
+def _path_of(spec: TaskSpec) -> Callable[[Node], Path] | None:
+    """Return a function that reads a node's values of the labels to spread over; None without such
+    labels."""
+    values = [value_of(label) for label in spec.placement.spread_over]
+    return (lambda node: tuple([value(node) for value in values])) if values else None
+
+
+def _bound(
+    one: Waiting, node_id: NodeId, devices: tuple[DeviceGrant, ...]
+) -> CreateTask | AssignTask:
+    """Return the command that gives the task this node."""
+    if isinstance(one, Task):
+        return AssignTask(task_id=one.id, node_id=node_id, devices=devices)
+    return evolve(one, node_id=node_id, devices=devices)
+
+
+def _leave_waiting(whatif: PassState, group: Group, left: Sequence[Waiting]) -> None:
+    """Create the drafted tasks without a node, and let less important tasks make way.
+
+    `explain_waiting` explains the tasks that have waited before, and those that a full pass leaves.
+    """
+    drafts = [one for one in left if isinstance(one, CreateTask)]
+    if drafts and not whatif.is_full:
+        spec = whatif.view.revisions[group.service.id][group.revision].task
+        message = why_nowhere(whatif, spec, group.name, home=group.home)
+        for one in drafts:
+            whatif.do(evolve(one, reason=_reason_of(group.home), message=message))
+    if not whatif.is_full:
+        only = None if group.home is None else group.home.nodes
+        if group.locked:
+            only = frozenset(whatif.view.nodes if only is None else only) - group.locked
+        make_room(whatif, group.service, group.spec, [_id_of(one) for one in left], only=only)
+
+
+def _id_of(one: Waiting) -> TaskId:
+    return one.id if isinstance(one, Task) else one.task_id
+
+
+def _nodes_of(whatif: PassState, task_ids: Collection[TaskId]) -> Collection[NodeId | None]:
+    return {whatif.view.tasks[task_id].node_id for task_id in task_ids}
+
+
+def _load(
+    whatif: PassState,
+    node_id: NodeId,
+    without: Collection[TaskId],
+    aside: Collection[NodeId | None],
+) -> Load:
+    """Return the node's load without some tasks. `aside` are the nodes of these tasks."""
+    if aside and node_id in aside:
+        return whatif.load_without(node_id, without)
+    return whatif.load_of(node_id)

@@ -1,0 +1,25 @@
+"""Delete the rows of ended tasks: those that exceed the history of their slot, and those of slots
+that are being removed."""
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.services.idle_slots import HISTORY
+from meshswarm.control.services.restart import history_of
+from meshswarm.ids import ServiceId
+from meshswarm.model.task import DesiredState
+from meshswarm.store.commands import ForgetTask
+
+
+def reap(whatif: PassState, service_id: ServiceId) -> None:
+    """Forget the service's ended tasks that are no longer of interest."""
+    slots = whatif.slots_of(service_id).ended(whatif.room + 1)
+    if not slots:
+        return
+    service = whatif.view.services.get(service_id)
+    keep = 0 if service is None else history_of(service.spec.task.restart, HISTORY)
+    forgotten: list[ForgetTask] = []
+    for slot in slots:
+        unwanted = [task for task in slot.dead if task.desired is DesiredState.REMOVE]
+        history = [task for task in slot.dead if task.desired is not DesiredState.REMOVE]
+        rows = [*unwanted, *history[: max(0, len(history) - keep)]]
+        forgotten += [ForgetTask(task_id=task.id) for task in rows]
+    whatif.do_each(forgotten)

@@ -1,0 +1,265 @@
+"""Make a service's tasks match its spec.
+
+Missing slots are filled and extra ones removed. Each slot's task is replaced, renewed or started
+when its time comes.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from heapq import merge
+from itertools import islice, takewhile
+
+from attrs import evolve
+
+from meshswarm.control.jobs.runs import reconcile_run
+from meshswarm.control.nodes.drain import goes_by_ms, is_leaving, is_overdue, leaves
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.rollout import carry_on, spend_turns
+from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
+from meshswarm.control.rollouts.turns import (
+    Turn,
+    has_proved_itself,
+    is_settled,
+    key_of,
+    next_turns,
+    policy_of,
+)
+from meshswarm.control.scheduling.beside import end_cut_off
+from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.services.dependencies import is_still_needed, unmet
+from meshswarm.control.services.idle_slots import ServiceSlots
+from meshswarm.control.services.restart import Successor, successor
+from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
+from meshswarm.control.services.slots import Slot, is_outdated
+from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import UpdateOrder
+from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.commands import CreateTask, SetDesired
+from meshswarm.store.view import View
+
+STOP_ORDER_MS = 200
+"""How often to check a removed service that must wait until others have stopped."""
+
+
+def reconcile(whatif: PassState, service_id: ServiceId) -> list[CreateTask]:
+    """Create, stop and renew the service's tasks; return the new tasks that still need a node."""
+    service = whatif.view.services.get(service_id)
+    if service is None:
+        _remove_all(whatif, service_id)
+        return []
+    if service_id in whatif.reverted:
+        return []
+    end_delays(whatif, service)
+    if service.spec.mode.is_job:
+        return reconcile_run(whatif, service)
+    if service.spec.task.anchor_service is not None:
+        end_cut_off(whatif, service_id)
+    wanted, unwanted, counted = _divide_slots(whatif, service)
+    if unwanted:
+        remove(whatif, unwanted)
+        whatif.slots_of(service_id)  # so that `counted` leaves out the removed slots
+    wanted = [_without_surplus(whatif, service, slot) for slot in wanted]
+    carry_on(whatif, service, wanted, counted)
+    if service_id in whatif.reverted:
+        return []
+    turns = {key_of(turn.slot): turn for turn in next_turns(whatif, service, wanted, counted)}
+    spend_turns(whatif, service, sum(t.revision == service.revision for t in turns.values()))
+    if counted.outdated and turns:
+        slots = {key_of(turn.slot): turn.slot for turn in turns.values()}
+        slots |= {key_of(slot): slot for slot in wanted}
+        wanted = sorted(slots.values(), key=lambda slot: slot.number)
+    return _drafts(whatif, service, wanted, turns)
+
+
+def _remove_all(whatif: PassState, service_id: ServiceId) -> None:
+    """Stop the tasks of a removed service, unless other services must stop first."""
+    task_id = next(iter(whatif.view.tasks_by_service.get(service_id, ())), None)
+    if task_id is None:
+        return
+    if is_still_needed(whatif, service_id, whatif.view.tasks[task_id].service_name):
+        whatif.look_again(service_id, whatif.now_ms + STOP_ORDER_MS)
+        return
+    remove(whatif, whatif.slots_of(service_id).first_others(whatif.room + 1))
+
+
+def _drafts(
+    whatif: PassState, service: Service, wanted: Sequence[Slot], turns: Mapping[str, Turn]
+) -> list[CreateTask]:
+    """Continue each slot, or renew it if it has its turn; return the tasks that still need a
+    node."""
+    drafts: list[CreateTask] = []
+    held = unmet(whatif.view, service)
+    for slot in wanted:
+        if held is not None and slot.latest is None:
+            continue
+        if len(drafts) > whatif.room:
+            break  # The pass is full once these are placed; the next pass does the rest.
+        turn = turns.get(key_of(slot)) if turns else None
+        made = _renew(whatif, service, turn) if turn else keep(whatif, service, slot)
+        if made is not None and made.node_id is not None:
+            whatif.do(made)
+        elif made is not None:
+            drafts.append(made)
+    return drafts
+
+
+# --- which slots ------------------------------------------------------------------------------
+
+
+def _divide_slots(
+    whatif: PassState, service: Service
+) -> tuple[list[Slot], list[Slot], SettledSlots]:
+    """Return the slots to continue or fill, the slots to remove, and those that a rollout only
+    counts.
+
+    Slots that need nothing (`idle_slots`) are in neither list. That keeps a pass over a large
+    service short.
+    """
+    slots = whatif.slots_of(service.id)
+    if service.spec.mode.is_global:
+        return *slots_by_node(whatif, service, slots.everyone()), NOTHING
+    others, counted = slots.others(), NOTHING
+    rollout = whatif.view.rollouts.get(service.id)
+    is_rolled_out = rollout is not None and rollout.phase.is_active
+    moves = (slot for slot in others if is_outdated(slot, service) or leaves(whatif.view, slot))
+    if is_rolled_out or SettledSlots(slots).outdated or any(moves):
+        unsettled = slots.settle(policy_of(whatif.view, service), partial(is_settled, whatif))
+        on_dead = {number for node in _dead(whatif.view) for number in slots.surplus.on(node)}
+        counted = SettledSlots(slots, frozenset(on_dead & slots.settled))
+        watched = {*unsettled, *counted.on_dead_nodes, *slots.finished.troubled}
+        others += slots.numbered(sorted(watched))
+    shares = service.spec.task.anchor_service is not None
+    is_paired = shares or bool(followers_of(whatif.view, service.spec.name))
+    most = whatif.room + 1
+    return *_replicated(service, slots, others, most, is_paired=is_paired), counted
+
+
+def _dead(view: View) -> list[NodeId]:
+    """Return the nodes that are down."""
+    return [node.id for node in view.nodes.values() if node.state is NodeState.DOWN]
+
+
+def _replicated(
+    service: Service,
+    known: ServiceSlots,
+    slots: Sequence[Slot],
+    most: int,
+    *,
+    is_paired: bool,
+) -> tuple[list[Slot], list[Slot]]:
+    """Return the slots that a replicated service should have, and the extra ones.
+
+    `slots` are the slots to look at, `known` has all of them. At most `most` missing or extra slots
+    are included, since a pass has no room for more.
+
+    `is_paired` says that the service follows another one, or is followed. It then has the slots
+    from 1 to the number of replicas, so that each slot has its counterpart in the other service.
+    """
+    replicas = service.spec.replicas
+    strays = [slot for slot in slots if slot.number == 0]
+    taken = [slot for slot in slots if slot.number > 0 and not slot.is_left]
+    if is_paired:
+        extra = known.surplus.beyond(replicas, most)
+    else:
+        extra = known.surplus.first(min(most, max(0, len(known.surplus) - replicas)))
+    going = set(extra)
+    wanted = [slot for slot in taken if slot.number not in going]
+    lacking = max(0, replicas - len(known.surplus) + len(extra))
+    again = takewhile(lambda number: number <= replicas, known.left)
+    numbers = list(islice(merge(again, known.free(replicas)), min(most, lacking)))
+    left = {slot.number: slot for slot in known.numbered(numbers)}
+    missing = [left.get(number, Slot(number=number)) for number in numbers]
+    unwanted = strays + known.numbered(extra)
+    return sorted(wanted + missing, key=lambda slot: slot.number), unwanted
+
+
+# --- one slot ---------------------------------------------------------------------------------
+
+
+def _without_surplus(whatif: PassState, service: Service, slot: Slot) -> Slot:
+    """Stop the slot's live tasks except for one, and return the slot after that.
+
+    With start-first the old task stays too, until the new one has proved itself. The task to keep
+    is chosen by its revision, which should be the current one, then by whether it may stay on its
+    node, then by its health. So a rollback, or a move that is called off, stops the new task and
+    leaves the old one alone.
+    """
+    live = [task for task in slot.tasks if task.is_live]
+    if len(live) < 2:
+        return slot
+    left = [task for task in live if task.revision == service.revision] or live
+    left = [task for task in left if not is_leaving(whatif.view, task)] or left
+    kept = ([task for task in left if task.is_healthy] or left)[-1]
+    beside = _beside(whatif, service, kept, live)
+    for task in live:
+        if task is not kept and task is not beside:
+            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    others = [whatif.view.tasks[task.id] for task in slot.tasks if task is not kept]
+    return evolve(slot, tasks=(*others, kept))
+
+
+def _beside(whatif: PassState, service: Service, kept: Task, live: Sequence[Task]) -> Task | None:
+    """Return the old task that runs on until its successor `kept` has proved itself."""
+    view, now_ms = whatif.view, whatif.now_ms
+    is_first = policy_of(view, service).order is UpdateOrder.START_FIRST
+    is_rolled_out = is_first and kept.revision == service.revision
+    # A task that is younger than `kept` belongs to a revision that was given up meanwhile.
+    olds = [
+        task
+        for task in live
+        if task is not kept
+        and task.is_healthy
+        and task.created_at_ms <= kept.created_at_ms
+        and (
+            (is_rolled_out and task.revision != kept.revision)
+            or (is_leaving(view, task) and not is_overdue(view, task, now_ms))
+        )
+    ]
+    if not olds or has_proved_itself(whatif, service, kept):
+        return None
+    by_ms = goes_by_ms(view, olds[-1])
+    if by_ms is not None and by_ms > now_ms:
+        whatif.look_again(service.id, by_ms)
+    return olds[-1]
+
+
+def _renew(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
+    """Draft the slot's new task, and stop the present one unless both may run together for a
+    while."""
+    if turn.start_first:
+        return _add(whatif, service, turn)
+    live = turn.slot.live
+    if live is not None:
+        whatif.do(SetDesired(task_id=live.id, desired=DesiredState.SHUTDOWN))
+        condition = whatif.view.spec_of(live).task.restart.condition
+        if live.revision == turn.revision and condition is RestartCondition.NONE:
+            return None
+    now = [whatif.view.tasks[task.id] for task in turn.slot.tasks]
+    slot = evolve(turn.slot, tasks=tuple(now))
+    return draft(whatif, service, slot, Successor(revision=turn.revision))
+
+
+def _add(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
+    """Draft a task beside the slot's present one; after a failure, with the delay of a restart.
+
+    During a move the slot has two tasks already. The older one stops, and the new task waits for
+    that.
+    """
+    slot = turn.slot
+    for task in slot.surplus:
+        whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    slot = evolve(slot, tasks=tuple(whatif.view.tasks[task.id] for task in slot.tasks))
+    since_ms = slot.live.created_at_ms if slot.live else 0
+    before = [
+        task
+        for task in slot.dead
+        if task.revision == turn.revision and task.created_at_ms >= since_ms
+    ]
+    following: Successor | None = Successor(revision=turn.revision)
+    if before:
+        tried = evolve(slot, tasks=tuple(before))
+        restart = service.spec.task.restart
+        following = successor(tried, restart, turn.revision, whatif.now_ms)
+    return None if following is None else draft(whatif, service, slot, following)

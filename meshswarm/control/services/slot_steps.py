@@ -1,0 +1,184 @@
+"""Remove, continue or fill one slot. Jobs and all other services share these steps."""
+
+from collections.abc import Iterable, Sequence
+
+from meshswarm.control.nodes.drain import is_overdue
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.beside import place_beside
+from meshswarm.control.scheduling.filters import granted, holds, refusal
+from meshswarm.control.scheduling.followers import with_anchors
+from meshswarm.control.scheduling.loads import load_of
+from meshswarm.control.scheduling.preempt import make_room
+from meshswarm.control.services.restart import Successor, restart_of, successor
+from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.volumes.transfer_locks import locked_nodes
+from meshswarm.ids import NodeId, TaskId, digest_id
+from meshswarm.model.node import Availability, Node
+from meshswarm.model.resources import DeviceGrant
+from meshswarm.model.service import Service
+from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.store.commands import CreateTask, ForgetTask, SetDesired
+from meshswarm.store.view import View
+
+
+def slots_by_node(
+    whatif: PassState, service: Service, slots: Sequence[Slot]
+) -> tuple[list[Slot], list[Slot]]:
+    """Return a global service's slots, one for each node where it belongs, and the slots to remove.
+
+    On a drained node the service's task is the last to go, or goes at the deadline: the other tasks
+    there may need it.
+    """
+    service = with_anchors(whatif.view, service)
+    wanted_on = {node.id for node in whatif.view.sorted_nodes() if belongs_on(service, node)}
+    present = {slot.node_id: slot for slot in slots if slot.number == 0 and slot.node_id}
+    wanted_on |= {
+        node_id
+        for node_id, slot in present.items()
+        if node_id not in wanted_on
+        and slot.live is not None
+        and _is_needed(whatif, service, slot.live)
+    }
+    unwanted = [slot for slot in slots if slot.number or slot.node_id not in wanted_on]
+    wanted = [
+        present.get(node_id, Slot(number=0, node_id=node_id)) for node_id in sorted(wanted_on)
+    ]
+    return wanted, unwanted
+
+
+def _is_needed(whatif: PassState, service: Service, task: Task) -> bool:
+    """Return whether a global service's task must stay on its drained node, since others are still
+    there."""
+    view, node = whatif.view, whatif.view.nodes.get(task.node_id or NodeId(""))
+    if node is None or node.availability is not Availability.DRAIN:
+        return False
+    if not _fits(service, node) or is_overdue(view, task, whatif.now_ms):
+        return False
+    if node.drain_by_ms:
+        whatif.look_again(service.id, node.drain_by_ms)
+    rows = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node.id, ()))
+    return any(row.slot and not row.status.state.is_terminal for row in rows)
+
+
+def slots_wanted(view: View, service: Service) -> list[Slot]:
+    """Return the slots that the service should have, including those without a task."""
+    present = [slot for slot in slots_of(view.tasks_of(service.id)) if not slot.is_left]
+    if service.spec.mode.is_global:
+        service = with_anchors(view, service)
+        by_node = {slot.node_id: slot for slot in present if slot.number == 0}
+        return [
+            by_node.get(node.id, Slot(number=0, node_id=node.id))
+            for node in view.sorted_nodes()
+            if belongs_on(service, node)
+        ]
+    taken = {slot.number: slot for slot in present if slot.number}
+    missing = service.spec.replicas - len(taken)
+    free = [n for n in range(1, service.spec.replicas + 1) if n not in taken][: max(0, missing)]
+    return sorted([*taken.values(), *(Slot(number=n) for n in free)], key=lambda slot: slot.number)[
+        : service.spec.replicas
+    ]
+
+
+def belongs_on(service: Service, node: Node) -> bool:
+    """Return whether a global service has a slot on the node, even if the node is down."""
+    return node.availability is not Availability.DRAIN and _fits(service, node)
+
+
+def _fits(service: Service, node: Node) -> bool:
+    return all(holds(constraint, node) for constraint in service.spec.task.constraints)
+
+
+def remove(whatif: PassState, slots: Iterable[Slot]) -> None:
+    """Stop the running tasks in the slots, and forget the ended ones."""
+    over: list[ForgetTask] = []
+    running: list[SetDesired] = []
+    for slot in slots:
+        for task in slot.tasks:
+            if task.status.state.is_terminal:
+                over.append(ForgetTask(task_id=task.id))
+            elif task.desired < DesiredState.REMOVE:
+                running.append(SetDesired(task_id=task.id, desired=DesiredState.REMOVE))
+    whatif.do_each(over)
+    whatif.do_each(running)
+
+
+def keep(whatif: PassState, service: Service, slot: Slot) -> CreateTask | None:
+    """Let the slot's task start when it may, or draft the task that replaces it."""
+    live, latest = slot.live, slot.latest
+    if live is None:
+        spec = whatif.view.spec_of(latest).task if latest else service.spec.task
+        following = successor(slot, restart_of(service, spec), service.revision, whatif.now_ms)
+        return None if following is None else draft(whatif, service, slot, following)
+    if live.desired < DesiredState.RUNNING and not slot.stopping:
+        if live.not_before_ms > whatif.now_ms:
+            whatif.look_again(service.id, live.not_before_ms)
+        else:
+            whatif.do(SetDesired(task_id=live.id, desired=DesiredState.RUNNING))
+    return None
+
+
+def end_delays(whatif: PassState, service: Service) -> None:
+    """Stop the tasks that wait after a failure, if a user has asked since then to try again.
+
+    A task that follows a stopped one starts without a delay.
+    """
+    if not service.retried_at_ms:
+        return
+    for task in whatif.slots_of(service.id).restless_rows():
+        is_waiting = task.is_live and task.not_before_ms > whatif.now_ms
+        if is_waiting and task.created_at_ms <= service.retried_at_ms:
+            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+
+
+def draft(
+    whatif: PassState, service: Service, slot: Slot, following: Successor
+) -> CreateTask | None:
+    """Return the slot's next task; None if the task must be on a certain node and that node does
+    not take it.
+
+    The scheduler chooses the node, except for global services and followers.
+    """
+    view, before = whatif.view, slot.stopping
+    latest = slot.latest.id if slot.latest else ""
+    # The term differs after a recovery, which may use the indexes of lost entries again.
+    moment = (view.term, view.index)
+    task_id = TaskId(digest_id(service.id, slot.number, slot.node_id or "", *moment, latest))
+    devices: tuple[DeviceGrant, ...] = ()
+    spec, node_id, anchor = view.revisions[service.id][following.revision].task, slot.node_id, None
+    leaving = [task.id for task in before if task.ending is not Reason.PREEMPTED]
+    if spec.anchor_service is not None:
+        beside = place_beside(whatif, service, slot, spec, leaving)
+        if beside.node is None or beside.against:
+            if beside.node is not None:
+                make_room(whatif, service, spec, [task_id], only=(beside.node.id,))
+            return None
+        node_id, anchor = beside.node.id, beside.anchor
+        devices = granted(beside.node, spec, beside.load)
+    elif slot.node_id is not None:
+        node = view.nodes[slot.node_id]
+        load = load_of(view, node.id, without=leaving)
+        if refusal(node, spec, load, service.spec.name) is not None:
+            make_room(whatif, service, spec, [task_id], only=(node.id,))
+            return None
+        devices = granted(node, spec, load)
+    if node_id in locked_nodes(view, spec, service.spec.name, slot.number):
+        return None
+    reason, message = following.reason, following.message
+    if before and not message:
+        reason = Reason.WAITS_FOR_PREDECESSOR
+        message = f"waits until {before[-1].name} has stopped"
+    return CreateTask(
+        task_id=task_id,
+        service_id=service.id,
+        service_version=service.version,
+        slot=slot.number,
+        revision=following.revision,
+        node_id=node_id,
+        network_task=anchor.id if anchor else None,
+        desired=DesiredState.READY if message else DesiredState.RUNNING,
+        attempt=following.attempt,
+        not_before_ms=following.not_before_ms,
+        reason=reason,
+        message=message,
+        devices=devices,
+    )

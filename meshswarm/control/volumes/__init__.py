@@ -1,0 +1,1 @@
+"""Keep each slot on the node that has its data."""

@@ -1,0 +1,294 @@
+"""Place each slot on the node that has its volumes.
+
+A slot goes back to the node whose volumes it used last, and waits for that node until a user
+forgets the volumes. The first slot of another service that mounts the same volume goes there too.
+Further slots start anywhere: each node has its own volume of that name.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from attrs import evolve, frozen
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import Refusal, refusal, suits
+from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.scheduling.loads import Load, shunned_by
+from meshswarm.control.scheduling.low_disks import waits_for_space
+from meshswarm.control.volumes.host_volumes import held_by, is_given_up, is_lost, volumes_for
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import Task
+from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
+from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
+from meshswarm.store.view import View
+
+FIRST_SLOT = 1
+
+
+@frozen(kw_only=True)
+class Home:
+    """The nodes that have a slot's volumes."""
+
+    places: tuple[tuple[str, frozenset[NodeId]], ...]
+    """Each volume that some node has, with the nodes that have it."""
+    nodes: frozenset[NodeId]
+    """The nodes that have all of these volumes."""
+    is_firm: bool
+    """Whether the slot waits for these nodes. If not, it starts elsewhere when they do not take
+    it."""
+    is_own: bool
+    """Whether the slot itself used the volumes, not only another service."""
+    unnamed: str = ""
+    """The name in `places` that stands for the slot's unnamed volumes."""
+    transfer: str = ""
+    """The transfer of these volumes for which the slot waits, in words."""
+
+
+def home_of(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
+    """Return the nodes that have the data of a slot and of its followers; None if it may start
+    anywhere."""
+    own = _own_home(whatif, service, slot, spec)
+    followers = followers_of(whatif.view, service.spec.name)
+    if not followers:
+        return own
+    theirs = (_own_home(whatif, one, slot, one.spec.task) for one in followers)
+    homes = [home for home in (own, *theirs) if home is not None]
+    homes = [home for home in homes if home.is_firm] or homes
+    if not homes:
+        return None
+    return Home(
+        places=tuple(sorted({place for home in homes for place in home.places}, key=_volume)),
+        nodes=frozenset.intersection(*(home.nodes for home in homes)),
+        is_firm=homes[0].is_firm,
+        is_own=any(home.is_own for home in homes),
+        unnamed=next((home.unnamed for home in homes if home.unnamed), ""),
+        transfer=next((home.transfer for home in homes if home.transfer), ""),
+    )
+
+
+def _volume(place: tuple[str, frozenset[NodeId]]) -> str:
+    return place[0]
+
+
+def _own_home(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
+    view = whatif.view
+    if not slot or not (spec.mounts or view.held_volumes):
+        return None
+    volumes = volumes_for(spec, service.spec.name, str(slot))
+    owner = owner_of(view, service)
+    held = view.held_volumes.get(f"{owner}.{slot}")
+    found: dict[str, frozenset[NodeId]] = {}
+    unnamed = ""
+    if held is not None:
+        found = {
+            name: frozenset((node_id,))
+            for name, node_id in places_of(held).items()
+            if name in volumes and not is_given_up(view, service, node_id)
+        }
+        is_unnamed = held.unnamed_of == service.id
+        if is_unnamed and held.node_id is not None and not is_lost(view, held.node_id):
+            here = frozenset((held.node_id,))
+            # The slot returns to its named volumes, even if it left unnamed ones elsewhere since.
+            if all(on == here for on in found.values()):
+                unnamed = held.key
+                # Unnamed volumes keep the slot on its node if possible. It waits for them only
+                # while the node is not ready and not known to be down, or is low on disk space.
+                node = view.nodes[held.node_id]
+                volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
+                found[unnamed] = here
+    is_own, is_used = bool(found), True
+    if slot == FIRST_SLOT and len(found) < len(volumes):
+        others = _Others(whatif, service, spec, owner)
+        found |= {name: on for name in volumes.keys() - found if (on := others.holding(name))}
+        if not found:
+            is_used = False
+            found = {name: on for name in volumes if (on := others.starting(name))}
+    if not found:
+        return None
+    nodes = frozenset.intersection(*found.values())
+    is_firm = is_used and any(volumes[name] for name in found)
+    places = tuple(sorted(found.items()))
+    home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
+    return _with_transfer(view, home) if view.volume_transfers else home
+
+
+def _with_transfer(view: View, home: Home) -> Home:
+    """Let the slot wait if one of its volumes is being moved, restored or backed up."""
+    for name, nodes in home.places:
+        for node_id in sorted(nodes):
+            if (row := transfer_using(view, node_id, name)) is not None:
+                return evolve(home, is_firm=True, transfer=title_of(view, row))
+    return home
+
+
+class _Others:
+    """Where other services have the volumes that a service's first task mounts."""
+
+    def __init__(self, whatif: PassState, service: Service, spec: TaskSpec, owner: str) -> None:
+        self._whatif, self._service, self._spec, self._owner = whatif, service, spec, owner
+        self._suited = suits(spec)
+
+    def holding(self, name: str) -> frozenset[NodeId]:
+        """Return the nodes on which other services used the volume; none if another slot of this
+        one did."""
+        rows = self._whatif.volume_users.held(self._whatif.view, name)
+        if any(row.service == self._owner for row in rows):
+            return frozenset()
+        now = self._admitted((row.service, row.node_id) for row in rows if name in row.names)
+        return now or self._admitted((row.service, places_of(row)[name]) for row in rows)
+
+    def starting(self, name: str) -> frozenset[NodeId]:
+        """Return the nodes on which other services are about to use the volume, if nobody has used
+        it yet."""
+        users, view = self._whatif.volume_users, self._whatif.view
+        if users.held(view, name):
+            return frozenset()
+        tasks = (
+            view.tasks[task_id]
+            for service_id in users.mounting(view, name)
+            if service_id != self._service.id
+            for task_id in view.tasks_by_service.get(service_id, ())
+        )
+        return self._admitted((task.service_name, task.node_id) for task in tasks if task.is_live)
+
+    def _admitted(self, pairs: Iterable[tuple[str, NodeId | None]]) -> frozenset[NodeId]:
+        """Return the nodes where the service's own rules let it run beside these services.
+
+        On other nodes it gets a volume of its own.
+        """
+        return frozenset(
+            node_id
+            for name, node_id in pairs
+            if node_id is not None
+            and self._suits(node_id)
+            and not self._keeps_apart(name)
+            and not is_given_up(self._whatif.view, self._service, node_id)
+        )
+
+    def _suits(self, node_id: NodeId) -> bool:
+        node = self._whatif.view.nodes.get(node_id)
+        return node is None or self._suited is None or self._suited(node)
+
+    def _keeps_apart(self, name: str) -> bool:
+        other = self._whatif.view.service_named(name)
+        its = frozenset[str]() if other is None else shunned_by(other.spec.task)
+        return name in shunned_by(self._spec) or self._service.spec.name in its
+
+
+def opened(home: Home, node: Node, now_ms: int) -> Node:
+    """Return the node as the scheduler must see it for a slot that has its volumes there.
+
+    A paused or drained node takes no new tasks, but a slot that was there may start again, until
+    the drain's deadline.
+    """
+    is_over = 0 < node.drain_by_ms <= now_ms
+    if not home.is_own or node.availability is Availability.ACTIVE or is_over:
+        return node
+    return evolve(node, availability=Availability.ACTIVE)
+
+
+def is_being_left(view: View, node_id: NodeId, name: str) -> bool:
+    """Return whether a task of a removed service with this name is still stopping on the node."""
+    rows = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node_id, ()))
+    return any(
+        row.service_name == name
+        and row.service_id not in view.services
+        and not row.status.state.is_terminal
+        for row in rows
+    )
+
+
+def why_not_home(
+    view: View, home: Home, spec: TaskSpec, name: str, loads: Mapping[NodeId, Load], now_ms: int
+) -> str:
+    """Return why no node with the slot's volumes takes it, and the command that helps, if any.
+
+    Return "" if such a node takes it. `loads` are the loads of these nodes.
+    """
+    if home.transfer:
+        return f"it waits for {home.transfer}"
+    if not home.nodes:
+        places = "; ".join(f"{volume} on {_names(view, on)}" for volume, on in home.places)
+        lost = [(volume, on) for volume, on in home.places if all(is_lost(view, one) for one in on)]
+        way_out = "; to begin with an empty volume, give one of them another name"
+        if lost:
+            way_out = _way_out(view, (lost[0][0],), lost[0][1])
+        return f"no node has all of its volumes: {places}{way_out}"
+    against: list[str] = []
+    for node_id in sorted(home.nodes, key=lambda one: _name(view, one)):
+        node = view.nodes.get(node_id)
+        found: Refusal | str | None = "has left the cluster"
+        if node is not None:
+            found = refusal(opened(home, node, now_ms), spec, loads[node_id], name)
+        if found is None and is_being_left(view, node_id, name):
+            found = "still stops the removed service of that name"
+        if found is None:
+            return ""
+        against.append(f"{_name(view, node_id)}, which {found}")
+    volumes = tuple(volume for volume, _ in home.places)
+    where = "; and on ".join(against)
+    way_out = _way_out(view, volumes, home.nodes)
+    return f"{_are(volumes, home.unnamed)} on {where}{way_out}"
+
+
+def waits_there(view: View, task: Task) -> str:
+    """Return why a task stays on its node even if the node fails, and the command that helps;
+    else ""."""
+    volumes = held_by(view, task)
+    if not volumes or task.node_id is None:
+        return ""
+    said = f"{_are(volumes, f'{task.service_name}.{slot_of(task)}')} there"
+    if _is_closed(view, task.node_id):
+        name = _name(view, task.node_id)
+        return f"{said}; to keep it there: meshswarm node activate {name}"
+    if not is_lost(view, task.node_id):
+        return said
+    command = forget_command(view, volumes, (task.node_id,))
+    return f"{said}; to start it elsewhere without that data: {command}"
+
+
+def _are(volumes: Sequence[str], unnamed: str) -> str:
+    """Return the beginning of a sentence about a slot's volumes."""
+    names = [volume for volume in volumes if volume != unnamed]
+    if not names:
+        return "its unnamed volumes are"
+    if len(volumes) == 1:
+        return f"its volume {names[0]} is"
+    others = " and unnamed ones" if len(names) < len(volumes) else ""
+    return f"its volumes {', '.join(names)}{others} are"
+
+
+def _way_out(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
+    """Return the end of a sentence: the command that lets a slot with volumes on these nodes start.
+
+    Data is given up only for nodes that are lost. A node that takes no new tasks still has it.
+    """
+    nodes = sorted(nodes)
+    closed = [_name(view, one) for one in nodes if _is_closed(view, one)]
+    if closed:
+        return f"; to start it there: meshswarm node activate {' '.join(closed)}"
+    if all(is_lost(view, one) for one in nodes):
+        return f"; to start it without that data: {forget_command(view, volumes, nodes)}"
+    return ""
+
+
+def _is_closed(view: View, node_id: NodeId) -> bool:
+    """Return whether the node is up, but paused or drained."""
+    is_active = is_lost(view, node_id) or view.nodes[node_id].availability is Availability.ACTIVE
+    return not is_active
+
+
+def forget_command(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
+    """Return the command with which a user gives up these volumes on these lost nodes."""
+    options = [f"--node {_name(view, one)}" for one in sorted(nodes)]
+    return f"meshswarm volume forget {' '.join([*sorted(volumes), *options])}"
+
+
+def _names(view: View, nodes: Iterable[NodeId]) -> str:
+    return ", ".join(sorted(_name(view, one) for one in nodes))
+
+
+def _name(view: View, node_id: NodeId) -> str:
+    node = view.nodes.get(node_id)
+    return node_id if node is None else node.name

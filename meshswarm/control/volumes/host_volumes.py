@@ -1,0 +1,236 @@
+"""Know the volumes of each host: which ones a task mounts, and which node has the data of a slot.
+
+`note_volumes` records which volumes tasks have used, and the store remembers that until a user
+forgets the volumes. `volume_homes` decides where a slot may start because of them.
+"""
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.task import Task, TaskState
+from meshswarm.model.volume import LostNode, Mount, MountKind
+from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
+from meshswarm.store.topics.volumes import HoldVolumes
+from meshswarm.store.view import Key, Table, View
+
+MOST_NOTED = 1_000
+"""How many slots' volumes are recorded in one pass; the next pass records the others."""
+
+_SHARED_TYPES = frozenset(
+    [
+        "nfs",
+        "nfs4",
+        "cifs",
+        "smb3",
+        "smbfs",
+        "ceph",
+        "glusterfs",
+        "fuse.glusterfs",
+        "fuse.sshfs",
+        "fuse.s3fs",
+        "9p",
+        "lustre",
+        "beegfs",
+        "ocfs2",
+        "gfs2",
+        "tmpfs",
+        "ramfs",
+    ]
+)
+"""File system types of the local volume driver that several hosts share, or that keep no data."""
+
+
+def volumes_of(spec: TaskSpec) -> dict[str, bool]:
+    """Return the volumes of its host that a task mounts, and whether the slot waits for each.
+
+    The slot does not wait for an external volume. A node that lacks it refuses to start the task,
+    so no task starts on an empty one.
+    """
+    return {
+        one.source: not one.external
+        for one in spec.mounts
+        if one.kind is MountKind.VOLUME and one.source and not is_shared(one)
+    }
+
+
+def volumes_for(spec: TaskSpec, service: str, slot: str) -> dict[str, bool]:
+    """Return the volumes as `volumes_of` does, with the names that they have for this slot.
+
+    `service` is the name of the task's service.
+    """
+    return {name_for(one, service, slot): waits for one, waits in volumes_of(spec).items()}
+
+
+def is_shared(mount: Mount) -> bool:
+    """Return whether other hosts have the same content under the volume's name."""
+    if mount.driver not in (None, "", "local"):
+        return True
+    options = mount.driver_options
+    return options.get("type", "").lower() in _SHARED_TYPES or "addr=" in options.get("o", "")
+
+
+def shares_volume(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> bool:
+    """Return whether two tasks of a slot would share a volume that one of them may write to, if
+    they ran on one node."""
+    mounts = (one for one in (*old.mounts, *new.mounts) if one.source and not one.read_only)
+    written = {name_for(one.source or "", service, slot) for one in mounts}
+    both = volumes_for(old, service, slot).keys() & volumes_for(new, service, slot).keys()
+    return bool(both & written)
+
+
+# --- recording ----------------------------------------------------------------------------------
+
+
+def note_volumes(whatif: PassState, dirty: frozenset[Key] | None) -> None:
+    """Record which volumes the tasks that ran have used, unless that is known."""
+    noted = 0
+    for task in _tasks_with_volumes(whatif.view, dirty):
+        command = _news(whatif.view, task)
+        if command is None:
+            continue
+        if noted >= MOST_NOTED:
+            whatif.revisit.add((Table.TASKS, task.id))
+            whatif.wake(whatif.now_ms)
+            continue
+        whatif.do(command)
+        noted += 1
+
+
+def _tasks_with_volumes(view: View, dirty: frozenset[Key] | None) -> list[Task]:
+    """Return the changed tasks that have volumes, oldest placement first."""
+    tasks = view.tasks
+    if dirty is None or _has_manager(view, dirty):
+        found = list(tasks.values())
+    else:
+        found = [
+            tasks[TaskId(key)] for table, key in dirty if table is Table.TASKS and key in tasks
+        ]
+    found = [t for t in found if t.status.has_unnamed_volumes or view.spec_of(t).task.mounts]
+    return sorted(found, key=_age)
+
+
+def _has_manager(view: View, dirty: frozenset[Key]) -> bool:
+    """Return whether a manager's row has changed.
+
+    The manager may have been the last one of an earlier release. Until all were upgraded no volumes
+    were recorded, so all tasks must be looked at.
+    """
+    rows = (view.nodes.get(NodeId(key)) for table, key in dirty if table is Table.NODES)
+    return any(row is not None and row.role is NodeRole.MANAGER for row in rows)
+
+
+def _age(task: Task) -> tuple[int, str]:
+    return (task.fencing.index, task.id)
+
+
+def _news(view: View, task: Task) -> HoldVolumes | None:
+    """Return the command that records the volumes that the task has used.
+
+    Return None if the task never ran, or if its volumes are recorded already.
+    """
+    service = view.services.get(task.service_id)
+    has_run = task.status.state is TaskState.RUNNING or task.status.started_at_ms is not None
+    if task.node_id is None or not has_run:
+        return None
+    slot = slot_of(task)
+    names = frozenset(volumes_for(view.spec_of(task).task, task.service_name, slot))
+    # Unnamed volumes are removed with their service, named ones outlive it.
+    unnamed_of = service.id if service and task.status.has_unnamed_volumes else None
+    if not names and unnamed_of is None:
+        return None
+    owner = owner_of(view, service) if service else _former_owner(view, task)
+    held = view.held_volumes.get(f"{owner}.{slot}")
+    elsewhere: dict[str, NodeId] = {}
+    if held is not None:
+        if task.fencing.index < held.placed_at:
+            return None
+        names |= names_on(held, task.node_id)
+        # Volumes that the slot no longer uses keep their data, and a user may return to them.
+        elsewhere = {name: on for name, on in places_of(held).items() if name not in names}
+        known = (held.node_id, frozenset(held.names), held.unnamed_of, held.elsewhere)
+        if known == (task.node_id, names, unnamed_of, elsewhere):
+            return None
+    return HoldVolumes(
+        service=owner,
+        slot=slot,
+        node_id=task.node_id,
+        names=tuple(sorted(names)),
+        unnamed_of=unnamed_of,
+        elsewhere=elsewhere,
+        placed_at=task.fencing.index,
+    )
+
+
+def _former_owner(view: View, task: Task) -> str:
+    """Return the owner of the volumes of a task whose service has been removed.
+
+    A run of a job is a service called `JOB-NUMBER`; its volumes belong to the job.
+    """
+    job = task.service_name.rpartition("-")[0]
+    return job if job in view.job_ids else task.service_name
+
+
+def tasks_of_forgotten(view: View, changed: frozenset[Key]) -> frozenset[Key]:
+    """Return the tasks of services whose volumes a user has forgotten: they may go elsewhere."""
+    found: set[Key] = set()
+    for table, key in changed:
+        if table is not Table.HELD_VOLUMES or not was_forgotten(view, key):
+            continue
+        service_id = view.service_ids.get(key.rpartition(".")[0])
+        if service_id is not None:
+            tasks = view.tasks_by_service.get(service_id, ())
+            found |= {(Table.TASKS, task_id) for task_id in tasks}
+    return frozenset(found)
+
+
+def was_forgotten(view: View, key: str) -> bool:
+    """Return whether a user wrote the row last, not a controller.
+
+    Such a row has its own log index in `placed_at`.
+    """
+    held = view.held_volumes.get(key)
+    return held is None or held.placed_at >= held.version
+
+
+def held_by(view: View, task: Task) -> tuple[str, ...]:
+    """Return the volumes that keep a task on its node, including those of its followers.
+
+    The slot's name stands for its unnamed volumes. These keep the task there only until the node is
+    down.
+    """
+    service = view.services.get(task.service_id)
+    if service is None or task.node_id is None or not view.held_volumes:
+        return ()
+    found = _held(view, task, service, view.spec_of(task).task)
+    for follower in followers_of(view, task.service_name):
+        found += _held(view, task, follower, follower.spec.task)
+    return tuple(dict.fromkeys(found))
+
+
+def _held(view: View, task: Task, service: Service, spec: TaskSpec) -> tuple[str, ...]:
+    """Return the volumes that the same slot of `service` has on the task's node."""
+    held = view.held_volumes.get(f"{owner_of(view, service)}.{slot_of(task)}")
+    if held is None or task.node_id is None or is_given_up(view, service, task.node_id):
+        return ()
+    volumes = volumes_for(spec, service.spec.name, held.slot)
+    names = tuple(name for name in sorted(names_on(held, task.node_id)) if volumes.get(name))
+    is_unnamed = (
+        held.unnamed_of == service.id
+        and held.node_id == task.node_id
+        and not is_lost(view, task.node_id)
+    )
+    return (*names, held.key) if is_unnamed else names
+
+
+def is_given_up(view: View, service: Service, node_id: NodeId) -> bool:
+    """Return whether the service starts with empty volumes because the node that has them is
+    lost."""
+    return service.spec.on_lost_node is LostNode.EMPTY and is_lost(view, node_id)
+
+
+def is_lost(view: View, node_id: NodeId) -> bool:
+    """Return whether the node is down, or has left the cluster."""
+    node = view.nodes.get(node_id)
+    return node is None or node.state is NodeState.DOWN

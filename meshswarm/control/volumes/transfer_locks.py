@@ -1,0 +1,59 @@
+"""Keep tasks from starting on volumes that are being moved, restored or backed up."""
+
+from meshswarm.ids import NodeId
+from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.store.lookups.volume_transfers import mounted_on, name_of, title_of, unfinished
+from meshswarm.store.view import View
+
+UNLOCKED: frozenset[NodeId] = frozenset()
+
+
+def locked_nodes(view: View, spec: TaskSpec, service: str, slot: int) -> frozenset[NodeId]:
+    """Return the nodes on which the slot's task may not start now."""
+    if not view.volume_transfers or not spec.mounts:
+        return UNLOCKED
+    rows = unfinished(view)
+    return frozenset(one for row in rows for one in _locked_by(view, row, spec, service, slot))
+
+
+def _locked_by(
+    view: View, row: VolumeTransfer, spec: TaskSpec, service: str, slot: int
+) -> list[NodeId]:
+    return [
+        node_id
+        for node_id in (row.source, row.target, row.replaces)
+        if node_id is not None
+        and row.locks(node_id)
+        and mounted_on(view, node_id, spec, service, str(slot or node_id)) & set(row.names)
+    ]
+
+
+def tell_transfers(view: View, service: Service, slots: list[int]) -> list[str]:
+    """Return a sentence for each transfer that keeps one of these slots off a node."""
+    spec = service.spec
+    return [
+        f"{title_of(view, row)}: {state_of(view, row)}"
+        for row in unfinished(view)
+        if any(_locked_by(view, row, spec.task, spec.name, slot) for slot in slots)
+    ]
+
+
+def state_of(view: View, row: VolumeTransfer) -> str:
+    """Return the transfer's phase in words, with what holds it up."""
+    source, target = name_of(view, row.source), name_of(view, row.target)
+    total = f" of about {_size(row.total_bytes)}" if row.total_bytes > row.copied_bytes else ""
+    words = {
+        "checking": "checking the volumes",
+        "stopping": f"stopping the tasks on {source}",
+        "copying": f"copying, {_size(row.copied_bytes)}{total}" if row.copied_bytes else "copying",
+        "cleaning": f"the data is in place; {source} has yet to remove the other copy",
+        "undoing": f"{row.message}; {target} has yet to remove what it has received",
+        "done": f"done; {row.message}" if row.message else "done",
+        "failed": row.message,
+    }[row.phase.value]
+    return f"{words} (to be tried again: {row.obstacle})" if row.obstacle else words
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes / (1 << 20):,.1f} MiB"

@@ -1,0 +1,89 @@
+"""Take the leader's steps of volume transfers: stop the tasks, and give up what cannot end.
+
+The agents take the other steps. `transfer_locks` keeps new tasks from starting meanwhile.
+"""
+
+from meshswarm.control.durations import span
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.commands import SetDesired
+from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, unfinished
+from meshswarm.store.topics.volume_transfers import AdvanceTransfer
+from meshswarm.store.view import View
+
+STALL_MS = 600_000
+"""How long a transfer may make no progress. Syncing a slow disk takes minutes."""
+
+BACKUP_LEASE_MS = 90_000
+"""How long tasks stay stopped for a backup whose client is silent."""
+
+
+def drive_transfers(whatif: PassState) -> None:
+    """Take the next step of each unfinished transfer, if it is the leader's."""
+    for row in unfinished(whatif.view):
+        _stop_on_replaced(whatif, row)
+        if not row.phase.is_open:
+            if row.worker not in whatif.view.nodes:
+                whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
+        elif failure := _failure(whatif, row):
+            whatif.do(AdvanceTransfer(id=row.id, phase=row.phase, failure=failure))
+        elif row.phase is TransferPhase.STOPPING:
+            _stop(whatif, row)
+
+
+def _stop(whatif: PassState, row: VolumeTransfer) -> None:
+    tasks = _to_stop(whatif.view, row)
+    _ask_to_stop(whatif, tasks)
+    if not tasks:
+        whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
+
+
+def _stop_on_replaced(whatif: PassState, row: VolumeTransfer) -> None:
+    """Stop the users of the old data on a lost node that returns during a restore."""
+    is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
+    if is_decided and row.replaces is not None and not is_lost(whatif.view, row.replaces):
+        _ask_to_stop(whatif, tasks_using(whatif.view, row.replaces, row.names))
+
+
+def _ask_to_stop(whatif: PassState, tasks: list[Task]) -> None:
+    for task in tasks:
+        if task.is_live:
+            reason = Reason.VOLUME_TRANSFER
+            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
+
+
+def _to_stop(view: View, row: VolumeTransfer) -> list[Task]:
+    """Return the users of the volumes with their followers, and in a move their anchors too."""
+    here = [task for task in view.tasks_on(row.source) if not task.status.state.is_terminal]
+    found = {task.id for task in tasks_using(view, row.source, row.names)}
+    pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
+    if row.kind is TransferKind.MOVE:
+        pairs += [(anchor, follower) for follower, anchor in pairs]
+    while more := {one for one, other in pairs if other in found} - found:
+        found |= more
+    return [task for task in here if task.id in found]
+
+
+def _failure(whatif: PassState, row: VolumeTransfer) -> str:
+    """Return why the transfer must be given up; empty if it goes on."""
+    view = whatif.view
+    for node_id in (row.source, row.target):
+        if node_id not in view.nodes:
+            return f"node {node_id} has left the cluster"
+        if row.can_be_undone and is_lost(view, node_id):
+            return f"{name_of(view, node_id)} went down"
+    if not row.can_be_undone:
+        return ""
+    if row.attempt > MAX_ATTEMPTS:
+        return f"it was interrupted {MAX_ATTEMPTS} times"
+    patience_ms = BACKUP_LEASE_MS if row.kind is TransferKind.BACKUP else STALL_MS
+    if row.phase is TransferPhase.STOPPING:
+        graces = (view.spec_of(task).task.stop_grace_period_s for task in _to_stop(view, row))
+        patience_ms += round(1_000 * max(graces, default=0))
+    if whatif.now_ms >= row.advanced_at_ms + patience_ms:
+        return f"it made no progress for {span(patience_ms)} while {row.phase.value}"
+    whatif.wake(row.advanced_at_ms + patience_ms)
+    return ""

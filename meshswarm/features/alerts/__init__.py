@@ -1,0 +1,1 @@
+"""Send messages about trouble to webhooks and commands."""

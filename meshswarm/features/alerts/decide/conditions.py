@@ -1,0 +1,177 @@
+"""Find the troubles of nodes, services and jobs in a view.
+
+An alert that fires ends only once its subject works again, not as soon as a repair begins. So some
+conditions also read the stored alerts.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from meshswarm.control.nodes.mass_outage import is_held
+from meshswarm.control.rollouts.turns import began_ms
+from meshswarm.control.services.crash_loops import failures, last_failure, ran_ms
+from meshswarm.control.services.restart import end_of, stays_down
+from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.model.alert import Alert, AlertKind, alert_key
+from meshswarm.model.disk_use import DISK_LOW
+from meshswarm.model.job import Job, Run, RunPhase, RunReason
+from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
+from meshswarm.model.service import Service
+from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.store.view import View
+
+LOOP_FAILURES = 3
+"""How many failures in a row make a crash loop."""
+
+CALM_MS = 60_000
+"""The least time that a task must run to end a crash loop."""
+
+ROLLED_BACK_MS = 600_000
+"""How long the alert of a failed rollout lasts after the cluster has rolled the service back."""
+
+_BROKEN = (TaskState.FAILED, TaskState.REJECTED)
+
+
+def troubles(view: View, now_ms: int) -> Iterator[Alert]:
+    """Yield an alert for each trouble, without its cause. This looks at every task."""
+    for node in view.nodes.values():
+        yield from _of_node(view, node, now_ms)
+    for job in view.jobs.values():
+        run = last_result(view, job)
+        if run is not None and run.phase is RunPhase.FAILED:
+            yield _failed_run(job.spec.name, run)
+    for service in view.services.values():
+        name, run = service.spec.name, view.runs.get(service.id)
+        if run is None:
+            yield from _of_rollout(view, name, view.rollouts.get(service.id), now_ms)
+            tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
+            yield from _of_tasks(view, service, tasks, now_ms)
+        elif run.job_id is None and has_failed(run):
+            yield _failed_run(name, run)
+        elif run.job_id is None and run.phase is not RunPhase.COMPLETE:
+            yield from _stored(view, AlertKind.JOB_FAILED, name)
+
+
+def has_failed(run: Run) -> bool:
+    """Return whether the run failed by itself: no user and no later run stopped it."""
+    is_stopped = run.reason in (RunReason.CANCELLED, RunReason.REPLACED)
+    return run.phase is RunPhase.FAILED and not is_stopped
+
+
+def last_result(view: View, job: Job) -> Run | None:
+    """Return the job's latest run that completed or failed by itself; None if that is not kept."""
+    may_be_forgotten = not job.spec.keep_complete and not view.alert_receivers
+    for later, run in enumerate(reversed(view.runs_of(job.id))):
+        if may_be_forgotten and run.number + later != job.runs:
+            return None  # a later run was forgotten, and it may have completed
+        if run.phase is RunPhase.COMPLETE or has_failed(run):
+            return run
+    return None
+
+
+def is_failed(rollout: Rollout) -> bool:
+    """Return whether the cluster has paused or reversed the rollout because it failed."""
+    return rollout.reason in (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
+
+
+def crashing_slots(service: Service, tasks: Sequence[Task], now_ms: int) -> list[Slot]:
+    """Return the slots whose tasks keep failing, or have failed and are not replaced."""
+    doubted = {task.slot for task in tasks if task.attempt or task.status.state in _BROKEN}
+    slots = slots_of(task for task in tasks if task.slot in doubted) if doubted else ()
+    return [slot for slot in slots if _crashes(service, slot, now_ms)]
+
+
+def _crashes(service: Service, slot: Slot, now_ms: int) -> bool:
+    latest, failed, count = slot.tasks[-1], last_failure(slot), failures(slot)
+    reset_ms = 1_000 * service.spec.task.restart.reset_after_s
+    if failed is None or count < LOOP_FAILURES or ran_ms(failed) >= reset_ms:
+        return count > 0 and _is_given_up(service, slot)
+    # Otherwise a task that crashes every few minutes would start and end an alert each time.
+    longest_ms = max(ran_ms(task) for task in slot.dead[-LOOP_FAILURES:])
+    calm_ms = max(CALM_MS, min(2 * longest_ms, reset_ms))
+    # The count of failures outlives the loss of a task that has run well since.
+    later = slot.tasks[slot.tasks.index(failed) + 1 :]
+    ends = [*(task.created_at_ms for task in later[1:]), now_ms]
+    for task, end_ms in zip(later, ends, strict=False):
+        lasted_ms = end_ms - max(task.created_at_ms, task.not_before_ms)
+        if task.status.state.is_terminal and lasted_ms >= calm_ms:
+            return False
+    is_running = latest.status.state is TaskState.RUNNING
+    return not is_running or now_ms - began_ms(latest, now_ms) < calm_ms
+
+
+def _is_given_up(service: Service, slot: Slot) -> bool:
+    is_broken = slot.tasks[-1].status.state in _BROKEN
+    return is_broken and stays_down(slot, service.spec.task.restart, service.revision) is not None
+
+
+def _is_young(task: Task, now_ms: int) -> bool:
+    since_ms = max(began_ms(task, now_ms), task.not_before_ms)
+    return task.desired <= DesiredState.RUNNING and now_ms - since_ms < CALM_MS
+
+
+def _of_tasks(view: View, service: Service, tasks: Sequence[Task], now_ms: int) -> Iterator[Alert]:
+    slots = crashing_slots(service, tasks, now_ms)
+    failed = last_failure(slots[0]) if slots else None
+    if failed is not None:
+        name, count = service.spec.name, len(slots)
+        does = "is not restarted any more" if _is_given_up(service, slots[0]) else "keeps crashing"
+        where = f" in {count} slots" if count > 1 else ""
+        message = f"service {name} {does}{where}: the last task {end_of(failed)}"
+        yield _alert(AlertKind.CRASH_LOOP, name, message, failed.status.since_ms)
+    else:  # a deploy resets the count of failures, and the new tasks have yet to last
+        stored = _stored(view, AlertKind.CRASH_LOOP, service.spec.name)
+        yield from (row for row in stored if any(_is_young(task, now_ms) for task in tasks))
+
+
+def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
+    name, low_disk = node.name, node.description.low_disk
+    is_silent = node.state is NodeState.DOWN or (
+        is_held(node) and node.state is NodeState.SUSPECT  # only the mass-outage guard keeps it
+    )
+    is_emptied = node.availability is Availability.DRAIN and node.role is NodeRole.WORKER
+    if is_silent and not is_emptied:
+        message = f"node {name} is lost: {node.message or 'it does not answer'}"
+        yield _alert(AlertKind.NODE_LOST, name, message, node.since_ms)
+    elif node.state is not NodeState.READY:
+        yield from _stored(view, AlertKind.NODE_LOST, name)
+    if is_silent:
+        yield from _stored(view, AlertKind.DISK_LOW, name)
+    elif low_disk:
+        message = f"node {name} is low on disk space: {low_disk}"
+        events = (one.at_ms for one in reversed(node.events) if one.event == DISK_LOW)
+        yield _alert(AlertKind.DISK_LOW, name, message, next(events, now_ms))
+
+
+def _of_rollout(view: View, name: str, rollout: Rollout | None, now_ms: int) -> Iterator[Alert]:
+    if rollout is None:
+        return
+    if not is_failed(rollout):
+        if rollout.is_under_way:
+            yield from _stored(view, AlertKind.ROLLOUT_FAILED, name)
+    elif (
+        rollout.phase is not RolloutPhase.ROLLED_BACK or now_ms - rollout.since_ms < ROLLED_BACK_MS
+    ):
+        state = "paused" if rollout.phase.is_paused else "rolled back"
+        yield Alert(
+            kind=AlertKind.ROLLOUT_FAILED,
+            subject=name,
+            message=f"the rollout of {name} failed and is {state}: {rollout.message}",
+            since_ms=rollout.since_ms,
+            occurrence=f"{rollout.edition} {state}",
+        )
+
+
+def _failed_run(name: str, run: Run) -> Alert:
+    what = f"run {run.number} of job {name}" if run.number else f"job {name}"
+    since_ms = run.ended_at_ms or run.started_at_ms
+    return _alert(AlertKind.JOB_FAILED, name, f"{what} failed: {run.message}", since_ms)
+
+
+def _alert(kind: AlertKind, subject: str, message: str, since_ms: int) -> Alert:
+    return Alert(kind=kind, subject=subject, message=message, since_ms=since_ms)
+
+
+def _stored(view: View, kind: AlertKind, subject: str) -> Iterator[Alert]:
+    if (row := view.alerts.get(alert_key(kind, subject))) is not None:
+        yield row

@@ -1,0 +1,2 @@
+"""Store alerts and deliver their notifications. `features.alerts.decide` decides which alerts
+fire."""

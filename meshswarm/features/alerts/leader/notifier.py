@@ -1,0 +1,162 @@
+"""Keep the stored alerts up to date and deliver their notifications, while this manager leads.
+
+The rows have everything that a new leader needs. A notification is deleted only after its receiver
+has accepted it, so it arrives at least once. Without receivers, this part sleeps.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.cluster.outbound import command
+from meshswarm.errors import MeshswarmError
+from meshswarm.features.alerts.decide.firing import TABLES, alert_changes
+from meshswarm.features.alerts.leader import documents
+from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
+from meshswarm.model.alert_target import webhook_of
+from meshswarm.store.handlers.alerts import MAX_TEXT
+from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.topics.alerts import RecordDelivery
+from meshswarm.store.view import Table, View
+
+log = logging.getLogger("meshswarm.alerts")
+
+LOOK_S = 3.0
+"""The time between two looks at the conditions. Only a changed state is looked at so often."""
+
+IDLE_LOOKS = 10
+"""One of this many looks happens without a change too, since some alerts end with time."""
+
+DUE_S = 1.0
+"""How often a manager checks whether it leads and a notification is due, while any waits."""
+
+RETRY_MS, MAX_RETRY_MS = 5_000, 600_000
+"""The pause after the first failed attempt. It doubles up to the maximum."""
+
+
+class Notifier:
+    """A part of each manager."""
+
+    def __init__(self, manager: ManagerNode, cluster_name: str) -> None:
+        self._driver, self._feed = manager.driver, manager.driver.hub
+        self._proposals, self._vault = manager.proposals, manager.vault
+        self._cluster = cluster_name
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as parts:
+            parts.create_task(self._watch_conditions(), name="alert conditions")
+            await self._watch_queues(parts)
+
+    @property
+    def _leads(self) -> bool:
+        return self._driver.core.leader == self._driver.core.id
+
+    async def _watch_conditions(self) -> None:
+        seen: list[object] = []
+        skipped = 0
+        with self._feed.watching(frozenset({Table.ALERT_RECEIVERS})) as watch:
+            while True:
+                while not watch.take()[0].alert_receivers:
+                    seen = []
+                    await watch.wait()
+                tables = [getattr(self._feed.view, table.value) for table in TABLES]
+                is_same = bool(seen) and all(a is b for a, b in zip(tables, seen, strict=True))
+                skipped = (skipped + 1) % IDLE_LOOKS if is_same else 0
+                if not skipped:
+                    seen = tables if self._leads and await self._update_alerts() else []
+                await asyncio.sleep(LOOK_S)
+
+    async def _update_alerts(self) -> bool:
+        """Store the changes of alerts. Returns whether that succeeded."""
+        try:
+            view = await self._proposals.read()
+            now_ms = self._proposals.log_time_ms()
+            for change in await asyncio.to_thread(alert_changes, view, now_ms):
+                await self._proposals.propose(change)
+        except MeshswarmError as error:  # the next look tries again
+            log.warning("cannot store the alerts: %s", error.message)
+        except Exception:  # a manager is worth more than its alerts
+            log.exception("cannot check the alerts")
+        else:
+            return True
+        return False
+
+    async def _watch_queues(self, parts: asyncio.TaskGroup) -> None:
+        """Give each receiver with a due message a task, so that a slow one delays no other."""
+        busy: dict[str, asyncio.Task[None]] = {}
+        with self._feed.watching(frozenset({Table.ALERT_RECEIVERS, Table.NOTIFICATIONS})) as watch:
+            while True:
+                view, _ = watch.take()
+                busy = {name: task for name, task in busy.items() if not task.done()}
+                for name in view.alert_receivers if self._leads else ():
+                    if name not in busy and self._due(view, name) is not None:
+                        busy[name] = parts.create_task(self._deliver(name), name="alert delivery")
+                tests = (one.test_id != one.tested_id for one in view.alert_receivers.values())
+                pause_s = DUE_S if any(tests) or view.notifications else None
+                del view  # it would keep old tasks in memory
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s):
+                        await watch.wait()
+
+    def _due(self, view: View, name: str) -> str | None:
+        """Return the id of the test or notification that the receiver should get now."""
+        receiver, queue = view.alert_receivers.get(name), queue_of(view, name)
+        if receiver is not None and receiver.test_id != receiver.tested_id:
+            return receiver.test_id
+        is_due = bool(queue) and queue[0].not_before_ms <= self._proposals.log_time_ms()
+        return queue[0].id if is_due else None
+
+    async def _deliver(self, name: str) -> None:
+        """Make one attempt, and record its result."""
+        try:
+            view = await self._proposals.read()  # a deposed leader must not send
+            message_id = self._due(view, name)
+            if message_id is None or not self._leads:
+                return
+            row = view.notifications.get(message_id)
+            if row is None:
+                body = documents.check_json(self._cluster, name, message_id)
+            else:
+                body = documents.notification_json(self._cluster, row)
+            error = (await self._send(view.alert_receivers[name], body))[:MAX_TEXT]
+            if error:
+                log.warning("cannot deliver receiver=%s id=%s: %s", name, message_id, error)
+            retry_ms = min(RETRY_MS << min(row.attempts if row else 0, 20), MAX_RETRY_MS)
+            await self._record(
+                RecordDelivery(name=name, id=message_id, error=error, retry_ms=retry_ms)
+            )
+        except MeshswarmError as error:  # the message stays due
+            log.warning("cannot deliver receiver=%s: %s", name, error.message)
+        except Exception:  # a manager is worth more than its alerts
+            log.exception("cannot deliver receiver=%s", name)
+            await asyncio.sleep(RETRY_MS / 1_000)
+
+    async def _record(self, result: RecordDelivery) -> None:
+        """Store the result. Until that succeeds, this leader does not send the message again."""
+        while True:
+            try:
+                await self._proposals.propose(result)
+                return
+            except MeshswarmError as error:
+                log.warning("cannot record a delivery receiver=%s: %s", result.name, error.message)
+                if not self._leads:
+                    return
+                await asyncio.sleep(RETRY_MS / 1_000)
+
+    async def _send(self, receiver: Receiver, body: bytes) -> str:
+        """Return why the receiver did not accept the message; empty if it did."""
+        bound_to = SEALED_RECEIVER + receiver.name
+        try:
+            target = self._vault.unsealed(bound_to, receiver.sealed, receiver.key_id).decode()
+            async with asyncio.timeout(DELIVERY_S):
+                if receiver.kind is ReceiverKind.COMMAND:
+                    return await command.run(target.split("\0"), body)
+                from meshswarm.cluster.outbound.webhook import post  # most managers never need h11
+
+                return await post(webhook_of(target), body)
+        except TimeoutError:
+            return f"the {receiver.kind.value} took longer than {DELIVERY_S:g} s"
+        except MeshswarmError as error:
+            return error.message

@@ -1,0 +1,1 @@
+"""Let the replicas of a service follow its load and a schedule."""

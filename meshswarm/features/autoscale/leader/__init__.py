@@ -1,0 +1,1 @@
+"""Collect measures on the leader, and take the steps that `features.autoscale.decide` decides."""

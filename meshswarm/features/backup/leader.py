@@ -1,0 +1,73 @@
+"""Send the whole state to a client that writes a backup, and the key for secrets with it."""
+
+import hashlib
+import time
+from collections.abc import AsyncIterator
+
+from meshswarm import __version__
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.cluster.consensus.state_hash import DIGEST_BYTES
+from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.errors import Invalid
+from meshswarm.features.backup.file import Contents, Ending
+from meshswarm.formats import codec
+from meshswarm.ids import ClusterId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import PeerRole
+from meshswarm.mesh.requests import Chunk, Request, in_parts
+from meshswarm.store.view_encoding import view_slices
+
+
+class BackupSource:
+    """Answers requests for backups on a manager."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        proposals: Proposals,
+        vault: SecretEncryption,
+        endpoint: Endpoint,
+        cluster_id: ClusterId,
+        cluster_name: str,
+        name: str,
+    ) -> None:
+        self._driver = driver
+        self._proposals = proposals
+        self._vault = vault
+        self._cluster_id = cluster_id
+        self._cluster_name = cluster_name
+        self._name = name
+        endpoint.on_stream("backup", self._serve, roles={PeerRole.CLIENT})
+
+    async def _serve(self, request: Request) -> AsyncIterator[Chunk]:
+        """Stream `Contents`, the state in slices, and `Ending`.
+
+        The state has everything acknowledged before the request. Changes go on meanwhile, and are
+        not part of it.
+        """
+        match request.body:
+            case {"public_key": bytes() as public_key}:
+                pass
+            case _:
+                raise Invalid("a request for a backup must have its public key")
+        view = await self._proposals.read()
+        contents = Contents(
+            cluster_id=self._cluster_id,
+            cluster_name=self._cluster_name,
+            index=view.index,
+            term=view.term,
+            at_ms=time.time_ns() // 1_000_000,
+            manager=self._name,
+            version=__version__,
+            secrets_keys=self._vault.copies_for(public_key, view),
+        )
+        yield Chunk(codec.unstructure(contents))
+        digest, count, turns = hashlib.blake2b(digest_size=DIGEST_BYTES), 0, self._driver.hub.turns
+        await turns.next()
+        for part in view_slices(view):
+            digest.update(part)
+            count += 1
+            yield Chunk(None, in_parts(part))
+            await turns.next()
+        yield Chunk(codec.unstructure(Ending(slices=count, fingerprint=digest.digest())))

@@ -1,0 +1,1 @@
+"""Build images, on a node or with the client's own engine."""

@@ -1,0 +1,28 @@
+"""Let only clients that may deploy a stack have a node build its images."""
+
+from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
+from meshswarm.errors import Denied
+from meshswarm.formats import codec
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.build import OWN_NETWORKS, PUT, RUN, BuildRequest
+from meshswarm.store.view import View
+
+_NEED = Need(AccessRole.DEPLOY, "building an image")
+
+
+def _check_stack(_: View, call: NodeCall) -> None:
+    name, stacks = call.peer.name, call.peer.access.stacks
+    asked: BuildRequest = codec.structure(call.body, BuildRequest)
+    if stacks and asked.stack not in stacks:
+        raise Denied(f"{name} may build only for {', '.join(stacks)}, not for {asked.stack:.80}")
+    if stacks and asked.recipe.network not in OWN_NETWORKS:
+        raise Denied(
+            f"{name} is limited to stacks, so its builds cannot join a network of the node",
+            hint="remove `network` from the build",
+        )
+
+
+METHODS = {
+    RUN: NodeMethod(need=_NEED, check_client=_check_stack),
+    PUT: NodeMethod(need=_NEED),  # only the client that began a build knows its token
+}

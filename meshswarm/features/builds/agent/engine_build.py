@@ -1,0 +1,163 @@
+"""Carry out one build through the engine's API, with BuildKit or the classic builder."""
+
+import json
+import os
+import threading
+from collections.abc import AsyncGenerator, Generator, Iterator, Mapping
+from contextlib import closing, suppress
+from typing import IO, Any
+
+import urllib3
+from attrs import evolve
+from docker import APIClient, auth, errors
+from docker.types import CancellableStream
+from docker.utils import parse_repository_tag
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.engine import streams
+from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
+from meshswarm.agent.runtimes.docker.engine.clients import Clients, clients_of
+from meshswarm.agent.runtimes.docker.engine.connection import cause_of
+from meshswarm.errors import MeshswarmError
+from meshswarm.features.builds.agent.logins import Logins, all_logins, logins_for, registry_of
+from meshswarm.features.builds.agent.output import BuildOutput
+from meshswarm.features.builds.agent.parameters import classic_may_help, parameters_of, why_classic
+from meshswarm.model.build import Recipe
+
+Lines = Generator[list[str], None, None]
+
+
+class EngineBuild:
+    """A build of `recipe` from the tar archive `context`. `logins` go before those of this host."""
+
+    def __init__(self, api: APIClient, recipe: Recipe, context: IO[bytes], logins: Logins) -> None:
+        self.image_id = ""
+        """The engine's id of the image, once `run` has ended."""
+        self._api: Any = api  # the SDK has no public call for BuildKit
+        self._recipe = recipe
+        self._context = context
+        self._logins = logins
+        self._is_cancelled = threading.Event()
+        self._answer: CancellableStream[bytes] | None = None
+
+    async def run(self) -> AsyncGenerator[list[str], None]:
+        """Yield the lines of the output. Closing the generator cancels the build.
+
+        :raises MeshswarmError: with the last lines of the failing step as details.
+        """
+        calls, work = Calls("build", 1), self._translated()
+        try:
+            while (lines := await calls.run(next, work, None)) is not None:
+                if lines:
+                    yield lines
+        finally:
+            self._is_cancelled.set()
+            if (answer := self._answer) is not None:
+                with suppress(errors.DockerException):  # over SSH it ends with the connection
+                    streams.end(answer)
+
+    def _translated(self) -> Lines:
+        try:
+            yield from self._work()
+        except (errors.DockerException, urllib3.exceptions.HTTPError, OSError, ValueError) as error:
+            # The error's own text may have the URL, and so the values of `args`.
+            cause = cause_of(error)
+            raise MeshswarmError(f"the Docker engine stopped answering: {cause}") from error
+
+    def _work(self) -> Lines:
+        version, recipe = self._api.version(), self._recipe
+        self._recipe = recipe = evolve(recipe, args={**proxies_for(""), **recipe.args})
+        warnings: list[str] = []
+        own = logins_for((*recipe.bases, *recipe.cache_from), warnings.append)
+        self._logins = {**(all_logins(warnings.append) if recipe.remote else own), **self._logins}
+        yield warnings
+        yield from self._pull_images()
+        why = why_classic(recipe, version["ApiVersion"])
+        if os.environ.get("DOCKER_BUILDKIT") == "0":
+            why = "DOCKER_BUILDKIT is 0"
+        output = BuildOutput()
+        if not why:
+            yield from self._build(output, is_classic=False)
+            why = output.error if classic_may_help(recipe, output.error) else ""
+        if why:
+            yield [f"using the classic builder: {why}"]
+            output = BuildOutput()
+            yield from self._build(output, is_classic=True)
+        if output.error or not output.image_id:
+            message = output.error or "the Docker engine stopped before the build had ended"
+            raise MeshswarmError(message, details=output.failing_step())
+        self.image_id = output.image_id
+
+    def _pull_images(self) -> Lines:
+        """Pull what the build needs, since BuildKit cannot log in without a session."""
+        recipe = self._recipe
+        for image in dict.fromkeys((*recipe.bases, *recipe.cache_from)):
+            platform = self._platform_of(image)
+            fits = platform and (not recipe.platform or f"{recipe.platform}/".startswith(platform))
+            if fits and not recipe.pull:
+                continue
+            yield [f"pulling {image}"]
+            error = self._pull(image)
+            if error and image in recipe.bases and (recipe.pull or not platform):
+                raise MeshswarmError(
+                    f"the base image {image} cannot be pulled: {error}",
+                    hint="check its name; a private registry needs `docker login` on this host",
+                )
+            if error:
+                yield [f"warning: {image} cannot be pulled: {error}"]
+
+    def _platform_of(self, image: str) -> str:
+        """Return the platform of an image as `OS/ARCH/`; empty if the engine lacks the image."""
+        try:
+            found = self._api.inspect_image(image)
+        except errors.APIError:
+            return ""
+        return f"{found['Os']}/{found['Architecture']}/"
+
+    def _pull(self, image: str) -> str:
+        """Pull an image, and return the engine's error, if any."""
+        name, tag = parse_repository_tag(image)
+        query = {"fromImage": name, "tag": tag or "latest", "platform": self._recipe.platform}
+        login = auth.encode_header(dict(self._logins.get(registry_of(image), {})))
+        output = BuildOutput()
+        for message in self._post("/images/create", query, {"X-Registry-Auth": login}):
+            list(output.lines(message))
+        return output.error
+
+    def _build(self, output: BuildOutput, *, is_classic: bool) -> Lines:
+        headers = {
+            "Content-Type": b"application/x-tar",
+            "X-Registry-Config": auth.encode_header(dict(self._logins)),
+        }
+        self._context.seek(0)
+        body = None if self._recipe.remote else self._context
+        query = parameters_of(self._recipe, is_classic=is_classic)
+        for message in self._post("/build", query, headers, body):
+            yield list(output.lines(message))
+        yield list(output.unfinished())
+
+    def _post(
+        self,
+        path: str,
+        query: Mapping[str, object],
+        headers: Mapping[str, bytes],
+        body: IO[bytes] | None = None,
+    ) -> Iterator[Mapping[str, Any]]:
+        """Yield the messages of the answer. There is no time limit, as steps may be silent."""
+        url = self._api._url(path)
+        with closing(self._api.post(url, body, params=query, headers=headers, stream=True)) as got:
+            self._answer = answer = CancellableStream(got.iter_lines(None), got)
+            if self._is_cancelled.is_set():
+                return
+            if not got.ok:
+                yield {"error": got.json()["message"]}
+                return
+            yield from (json.loads(line) for line in answer if line)
+
+
+def node_engine(host: str, timeout_s: float) -> Clients:
+    """Connect to a node's engine. A build has its own connections, so no task waits for one."""
+    try:
+        return clients_of(host, 1, timeout_s, timeout_s)
+    except (errors.DockerException, OSError) as error:
+        raise MeshswarmError(f"its Docker engine does not answer: {cause_of(error)}") from error

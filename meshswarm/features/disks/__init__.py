@@ -1,0 +1,1 @@
+"""Show and free what takes space on the nodes."""

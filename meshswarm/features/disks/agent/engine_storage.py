@@ -1,0 +1,179 @@
+"""List, measure and remove what an engine stores. The calls block, so they belong in threads."""
+
+import time
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from docker import errors
+from docker.transport import UnixHTTPAdapter
+from docker.utils import version_lt
+
+from meshswarm.agent.runtimes.docker.containers import pre_start
+from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, VOLUME_LABEL
+from meshswarm.agent.runtimes.docker.engine.calls import Json
+from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
+from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
+from meshswarm.errors import Conflict
+from meshswarm.model.disk_use import Holder, Item, ItemKind
+from meshswarm.model.task import Reason
+
+CONNECTIONS = 4
+
+SLOW_S = 600.0
+"""How long the engine may take to measure its files, or to delete a volume or an image."""
+
+REUSE = 10
+"""Sizes are reused for this multiple of the time that their measurement took. So lists keep an
+engine busy for a tenth of the time at most."""
+
+QUICK_S = 1.0
+"""A measurement that takes less time is never reused."""
+
+USAGE_API = "1.47"
+"""The version of the engine's API in which sizes are read. Later ones answer in another form."""
+
+MAX_HOLDERS = 50
+"""How many containers of an item are listed. Those that keep it for certain come first."""
+
+
+class EngineStorage(EngineConnection):
+    """The storage of one engine. `labels` mark the containers and volumes of this node."""
+
+    def __init__(self, host: str, labels: Mapping[str, str]) -> None:
+        super().__init__(host, CONNECTIONS)
+        self._labels = labels
+        self.sizes: Mapping[tuple[ItemKind, str], int] = {}
+        """The result of the last measurement, by the kinds and ids of items."""
+        self._fresh_until_s = 0.0
+
+    def root(self) -> Path | None:
+        """Return the engine's data folder; None if the engine is reached over the network."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            is_here = isinstance(client.get_adapter(client.base_url), UnixHTTPAdapter)
+            root = client.info().get("DockerRootDir")
+            return Path(root) if root and is_here else None
+
+    def measure(self) -> None:
+        """Update `sizes`, unless they are recent. The engine visits every file for this."""
+        began_s = time.monotonic()
+        if began_s < self._fresh_until_s:
+            return
+        with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
+            api = client.api_version if version_lt(client.api_version, USAGE_API) else USAGE_API
+            response = client.get(f"{client.base_url}/v{api}/system/df", timeout=SLOW_S)
+            response.raise_for_status()
+            usage = response.json()
+        sizes = defaultdict[tuple[ItemKind, str], int](int)
+        for one in usage.get("Containers") or ():
+            sizes[ItemKind.CONTAINER, self._task_of(one)] += one.get("SizeRw", 0)
+        for one in usage.get("Images") or ():
+            sizes[ItemKind.IMAGE, one["Id"]] = one["Size"] - max(0, one.get("SharedSize", 0))
+        for one in usage.get("Volumes") or ():
+            sizes[ItemKind.VOLUME, one["Name"]] = (one.get("UsageData") or {}).get("Size", -1)
+        self.sizes = {key: size for key, size in sizes.items() if size >= 0}
+        if (took_s := time.monotonic() - began_s) > QUICK_S:
+            self._fresh_until_s = began_s + REUSE * took_s
+
+    def image_names(self) -> list[Item]:
+        """Return the images with their ids and names only, the newest first."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            found = client.images()
+        return [Item(kind=ItemKind.IMAGE, id=one["Id"], names=_names(one)) for one in found]
+
+    def images(self, only: str = "") -> list[Item]:
+        """Return the images, or only the one with this id, without sizes."""
+        holders, found = self._holders(), []
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            for image_id in [only] if only else dict.fromkeys(client.images(quiet=True)):
+                with suppress(errors.NotFound):
+                    found.append(client.inspect_image(image_id))  # type: ignore[no-untyped-call]
+            has_containerd = "io.containerd.snapshotter" in str(client.info().get("DriverStatus"))
+        return [
+            Item(
+                kind=ItemKind.IMAGE,
+                id=one["Id"],
+                names=_names(one),
+                holders=holders.get(one["Id"], ()),
+                # The containerd store gives digests to images that never saw a registry, too.
+                is_pulled=bool(
+                    (one.get("Identity") or {}).get("Pull")
+                    if has_containerd
+                    else one.get("RepoDigests")
+                ),
+            )
+            for one in found
+            if HELPER_LABEL not in ((one.get("Config") or {}).get("Labels") or {})
+        ]
+
+    def volumes(self, only: str = "") -> list[Item]:
+        """Return the volumes, or only the one with this name, without sizes."""
+        holders = self._holders()
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            found = client.volumes()["Volumes"] or ()
+        return [
+            Item(
+                kind=ItemKind.VOLUME,
+                id=one["Name"],
+                holders=holders.get(one["Name"], ()),
+                is_own=self._is_own(one),
+                is_local=one["Driver"] == "local" and not one.get("Options"),
+                slot=_slot_of(one.get("Labels") or {}),
+                driver=one["Driver"],
+                path=one.get("Mountpoint", ""),
+                created_at_ms=instant_ms(one.get("CreatedAt", "")) or 0,
+            )
+            for one in found
+            if only in ("", one["Name"])
+        ]
+
+    def remove(self, item: Item) -> None:
+        """Remove an image or volume, never by force. Raises `Conflict` if the engine refuses."""
+        why = self._delete(item.kind, item.id)
+        if item.names and ("multiple repositories" in why or "child images" in why):
+            # Without force, such an image only goes name by name.
+            why = next(filter(None, (self._delete(item.kind, name) for name in item.names)), "")
+        if why:
+            raise Conflict(f"the engine keeps the {item.kind.value} {item.title}: {why}")
+
+    def _delete(self, kind: ItemKind, name: str) -> str:
+        """Return the engine's refusal; empty if the object is gone."""
+        with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
+            url = f"{client.base_url}/v{client.api_version}/{kind.value}s/{name}"
+            response = client.delete(url, timeout=SLOW_S)
+            is_gone = response.ok or response.status_code == 404
+            return "" if is_gone else str(response.json().get("message"))
+
+    def _holders(self) -> dict[str, tuple[Holder, ...]]:
+        """Return the containers by the ids of their images and the names of their volumes."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            containers = client.containers(all=True)
+        found = defaultdict[str, list[Holder]](list)
+        for one in sorted(containers, key=lambda c: self._is_own(c) and c["State"] == "exited"):
+            name = (one.get("Names") or [one["Id"][:12]])[0].removeprefix("/")
+            volumes = {mount["Name"] for mount in one.get("Mounts") or () if mount.get("Name")}
+            for key in (one["ImageID"], *volumes):
+                found[key].append(Holder(name=name, task_id=self._task_of(one)))
+        return {key: tuple(holders[:MAX_HOLDERS]) for key, holders in found.items()}
+
+    def _is_own(self, described: Json) -> bool:
+        return bool(self._labels.items() <= (described.get("Labels") or {}).items())
+
+    def _task_of(self, container: Json) -> str:
+        labels: Mapping[str, str] = container.get("Labels") or {}
+        if labels.get(pre_start.NODE_LABEL) == self._labels[f"{PREFIX}node"]:
+            return labels.get(pre_start.TASK_LABEL, "")
+        return labels.get(f"{PREFIX}task", "") if self._is_own(container) else ""
+
+
+def _names(image: Json) -> tuple[str, ...]:
+    names = (*sorted(image.get("RepoTags") or ()), *sorted(image.get("RepoDigests") or ()))
+    return tuple(name for name in names if not name.startswith("<none>"))
+
+
+def _slot_of(labels: Mapping[str, str]) -> str:
+    if VOLUME_LABEL not in labels:
+        return ""
+    return f"{labels.get(f'{PREFIX}service_id')}.{labels.get(f'{PREFIX}slot')}"

@@ -1,0 +1,1 @@
+"""Serve HTTP and HTTPS on every node, with Traefik and certificates."""

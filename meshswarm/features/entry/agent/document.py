@@ -1,0 +1,190 @@
+"""Make the files of Traefik's document from the routes. Pure.
+
+One unknown option makes Traefik refuse the whole document, and its error names only the file. So
+each service has a file of its own, whose name says which labels are in it.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from attrs import Factory, frozen
+
+from meshswarm.entry.labels import Balancer, Router, Tree
+from meshswarm.entry.routing import TO_HTTPS, Routed, Source, full_name, route
+from meshswarm.features.entry.agent import second_pass
+from meshswarm.features.entry.decide.traefik import AGENT_HOST, PING, PORTS, file_text, own_router
+from meshswarm.ids import ServiceId
+from meshswarm.model.entry import ENTRY
+from meshswarm.network.endpoints import Endpoint, chosen
+from meshswarm.network.routes import Routes
+
+CHALLENGES = "/.well-known/acme-challenge/"
+TOKEN_HEADER = "X-Meshswarm-Token"
+
+_RETRY = {"retry": {"attempts": "4", "initialinterval": "10ms"}}
+"""Traefik repeats only requests that no task has received."""
+
+_TRIED_TASKS = 8
+"""The most tasks of a service that the agent connects to, to see whether one listens."""
+
+
+@frozen(kw_only=True)
+class Document:
+    """Traefik's files by name, and what is missing in them."""
+
+    files: Mapping[str, bytes]
+    problems: Mapping[ServiceId, tuple[str, ...]]
+    ready: Mapping[ServiceId, bool] = Factory(dict)
+    """For each service that may go to zero, whether its requests go straight to tasks."""
+    places: Mapping[ServiceId, Sequence[str]] = Factory(dict)
+    """For each of these services, the addresses and ports of its first few tasks."""
+
+
+def sources_in(routes: Routes) -> list[Source]:
+    """Return the services that the entry serves, the oldest first."""
+    services = sorted(routes.services.values(), key=lambda one: (one.created_at_ms, one.name))
+    return [
+        Source(id=one.id, name=one.name, stack=one.stack, labelled=one.http)
+        for one in services
+        if one.http is not None
+    ]
+
+
+def file_name(source: Source) -> str:
+    """Return the name of the service's file. It stays when only endpoints change."""
+    return f"{source.id}-{source.labelled.digest}.yml"
+
+
+def document_of(
+    sources: Sequence[Source],
+    routes: Routes,
+    entry: Endpoint,
+    challenges_url: str,
+    holds_url: str = "",
+) -> Document:
+    """Return the document for the task `entry`, without certificates. The URLs lead to its agent,
+    or are empty."""
+    tasks: dict[ServiceId, list[Endpoint]] = {source.id: [] for source in sources}
+    for task in routes.tasks.values():
+        if task.service_id in tasks:
+            tasks[task.service_id].append(task)
+    files, problems = {"entry.yml": _own_file(entry, challenges_url)}, {}
+    parts = route(sources)
+    ready = {
+        key: second_pass.is_ready(own)
+        for key, own in tasks.items()
+        if holds_url and routes.services[key].goes_to_zero
+    }
+    waits = {
+        name: not ready[part.source.id]
+        for part in parts
+        for name, balancer in part.balancers.items()
+        if part.source.id in ready and not balancer.url
+    }
+    reached: dict[ServiceId, list[str]] = {key: [] for key in ready}
+    for part in parts:
+        targets, said, services = chosen(tasks[part.source.id]), list(part.problems), {}
+        for name, balancer in part.balancers.items():
+            places = [_place(one, balancer.port, entry, routes) for one in targets]
+            if None in places and not balancer.url:
+                said.append(
+                    f"the entry cannot reach port {balancer.port} of its tasks: they are not in a "
+                    f"network across hosts with the entry, so add {balancer.port} to `ports`"
+                )
+            services[name] = _service(balancer, filter(None, places))
+            if name in waits:
+                reached[part.source.id] += filter(None, places[:_TRIED_TASKS])
+        routers = _routers(part, waits)
+        groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
+        for name in part.balancers.keys() & waits.keys():
+            url = second_pass.hold_url(holds_url, entry.task_id, part.source.id)
+            more = second_pass.second_pass(name, part.balancers[name], entry, url)
+            groups = {kind: group | more[kind] for kind, group in groups.items()}
+        if filled := {name: group for name, group in groups.items() if group}:
+            files[file_name(part.source)] = file_text({"http": filled})
+        if said:
+            problems[part.source.id] = tuple(said)
+    return Document(files=files, problems=problems, ready=ready, places=reached)
+
+
+def certificates_file(pairs: Iterable[tuple[str, str]]) -> bytes:
+    """Return the file with these chains and keys."""
+    listed = [{"certfile": chain, "keyfile": key} for chain, key in pairs]
+    return file_text({"tls": {"certificates": listed}} if listed else {})
+
+
+def version_file(token: str) -> bytes:
+    """Return the file that opens Traefik's API to requests with this token. So an answer proves
+    that the document with this file is in force."""
+    rule = f"Host(`{AGENT_HOST}`) && Header(`{TOKEN_HEADER}`, `{token}`)"
+    return file_text({"http": {"routers": {"version": own_router(rule, "api@internal", 2)}}})
+
+
+def metrics_file(token: str) -> bytes:
+    """Return the file that opens Traefik's metrics to requests with this token."""
+    rule = f"Host(`{AGENT_HOST}`) && Header(`{TOKEN_HEADER}`, `{token}`)"
+    router = own_router(rule, "prometheus@internal", 2)
+    return file_text({"http": {"routers": {"metrics": router}}})
+
+
+def router_of(name: str) -> tuple[ServiceId, str]:
+    """Return the service and the name in its labels for the name of a router in Traefik's API."""
+    written, _, service_id = name.partition("@")[0].partition("-")[2].rpartition("-")
+    return ServiceId(service_id), written
+
+
+def _routers(part: Routed, waits: Mapping[str, bool]) -> Tree:
+    """Return the routers. `waits` has the balancers of services that may go to zero, and says
+    whether their requests wait now."""
+    return {
+        f"{scheme}-{full_name(router.name, part.source.id)}": {
+            "entrypoints": scheme,
+            "rule": router.rule.text,
+            "priority": str(router.priority),
+            **_destination(router, waits.get(router.balancer)),
+            **({"tls": "true"} if scheme == "https" else {}),
+        }
+        for router in part.routers
+        for scheme in router.schemes
+    }
+
+
+def _destination(router: Router, waits: bool | None) -> Tree:
+    if waits:
+        held = second_pass.held_name(router.balancer)
+        return {"middlewares": [*router.middlewares, held], "service": held}
+    retry = "retry" if waits is None else second_pass.PATIENT
+    return {"middlewares": [*router.middlewares, retry], "service": router.balancer}
+
+
+def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | None:
+    """Return the address and port at which the entry reaches this port of the task, if any."""
+    if ENTRY in task.addresses and ENTRY in entry.addresses:
+        return f"{task.addresses[ENTRY]}:{port}"
+    node, host_port = routes.nodes.get(task.node_id), task.host_ports.get(f"{port}/tcp")
+    if not host_port:
+        inside = (one for one in task.ports if one.inside == f"{port}/tcp" and not one.host_ip)
+        host_port = next((one.published for one in inside), 0)
+    return f"{node.wire.address}:{host_port}" if node and node.wire.address and host_port else None
+
+
+def _service(balancer: Balancer, places: Iterable[str]) -> Tree:
+    urls = [balancer.url] if balancer.url else [f"{balancer.scheme}://{one}" for one in places]
+    servers = {"servers": [{"url": url} for url in urls]} if urls else {}
+    return {"loadbalancer": {"passhostheader": "true", **balancer.options, **servers}}
+
+
+def _own_file(entry: Endpoint, challenges_url: str) -> bytes:
+    port = next((one.published for one in entry.ports if one.target == PORTS["https"]), 443)
+    to_https = {"redirectscheme": {"scheme": "https", "port": str(port), "permanent": "true"}}
+    http: Tree = {
+        "routers": {"ping": own_router(f"Path(`{PING}`)", "ping@internal")},
+        "middlewares": {
+            "retry": _RETRY,
+            second_pass.PATIENT: second_pass.PATIENT_RETRY,
+            TO_HTTPS: to_https,
+        },
+    }
+    if challenges_url:
+        http["routers"]["acme"] = own_router(f"PathPrefix(`{CHALLENGES}`)", "acme")
+        http["services"] = {"acme": {"loadbalancer": {"servers": [{"url": challenges_url}]}}}
+    return file_text({"http": http})

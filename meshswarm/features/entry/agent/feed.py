@@ -1,0 +1,178 @@
+"""Supply each task of the entry on this node. During an update there are two."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from attrs import evolve
+
+from meshswarm.agent.files.file_store import place_of
+from meshswarm.agent.files.files_dir import FilesRoot
+from meshswarm.agent.probes.verdicts import address_of
+from meshswarm.agent.runtimes.interface import Runtime
+from meshswarm.agent.task_record import Held, HeldState, TaskRecord
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.entry.agent.challenges import LOOPBACK, Challenges, own_address_for
+from meshswarm.features.entry.agent.counters import counts_in, started_at
+from meshswarm.features.entry.agent.holds import Holds
+from meshswarm.features.entry.agent.keys import Keys
+from meshswarm.features.entry.agent.publisher import Publisher
+from meshswarm.features.entry.agent.traefik_task import TraefikTask
+from meshswarm.features.entry.decide.traefik import PORTS
+from meshswarm.features.entry.decide.traffic import COUNTS, WAKE, Counts, NodeCounts
+from meshswarm.formats import codec
+from meshswarm.ids import ServiceId, TaskId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.entry import ENTRY, KEYS, STATUS, EntryStatus
+from meshswarm.model.file import FileForm, FileUse
+from meshswarm.model.service import RuntimeKind
+from meshswarm.network.routes import Routes
+
+log = logging.getLogger(__name__)
+
+FETCH_S = 3.0
+"""How long new routes wait for a manager to provide certificates."""
+
+WAKE_S = 1.0
+"""The time between two calls that tell the leader of waiting requests."""
+
+
+class EntryFeed:
+    """Follows the routes. Create it before the endpoint is opened, since it registers a call."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        manager: Callable[[], Peer | None],
+        records: Callable[[], Mapping[TaskId, TaskRecord]],
+        runtimes: Mapping[RuntimeKind, Runtime],
+        root: FilesRoot,
+    ) -> None:
+        self._endpoint = endpoint
+        self._manager = manager
+        self._records = records
+        self._runtimes = runtimes
+        self._root = root
+        self._publishers: dict[TaskId, Publisher] = {}
+        self._keys = Keys(self._fetch)
+        self._holds = Holds()
+        self._challenges = Challenges(self._holds)
+        self._obstacle = ""
+        endpoint.on_call(f"task.{STATUS}", self._tell_status, roles={PeerRole.MANAGER})
+        serve_call(endpoint, COUNTS, self._tell_counts)
+
+    async def follow(self, routes: Routes) -> None:
+        """Return once each started Traefik of this node has the routes, or cannot get them now."""
+        tasks = [(held, use) for held, use in self._running() if held.task_id in routes.tasks]
+        self._publishers = {held.task_id: self._publisher(held, use) for held, use in tasks}
+        self._holds.keep(self._publishers)
+        certificates = await self._keys.file(routes.certificates if tasks else {})
+        urls = await self._listen(routes, [held for held, _ in tasks])
+        async with asyncio.TaskGroup() as group:
+            for task_id, publisher in self._publishers.items():
+                entry, url = routes.tasks[task_id], urls.get(task_id, "")
+                acme = url if ENTRY in routes.http_entries else ""
+                work = publisher.publish(routes, entry, certificates, acme, url)
+                group.create_task(work, name="entry")
+
+    async def run(self) -> None:
+        """Tell the leader of waiting requests until cancelled, then stop listening. Traefik serves
+        on."""
+        try:
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(WAKE_S if self._holds.waiting else None):
+                        await self._holds.news.wait()
+                self._holds.news.clear()
+                await self._wake(sorted(self._holds.waiting))
+        finally:
+            self._challenges.keep(())
+
+    async def _wake(self, services: list[ServiceId]) -> None:
+        if services and (manager := self._manager()) is not None:
+            try:
+                link = self._endpoint.link(manager)
+                await link.call(Lane.DATA, WAKE, [services, False], timeout_s=FETCH_S)
+            except MeshswarmError as error:  # the next round tries again
+                log.info("the leader has not heard of waiting requests: %s", error.message)
+
+    def _running(self) -> Iterator[tuple[Held, FileUse]]:
+        """Yield the running tasks of the entry, each with the config with which it started."""
+        for record in self._records().values():
+            told, held = record.assignment, record.held
+            if told is None or held is None or told.task.service_name != ENTRY:
+                continue
+            if held.state is HeldState.RUNNING and (held.address or held.published):
+                yield from ((held, use) for use in told.spec.files[:1] if use.source == ENTRY)
+
+    def _publisher(self, held: Held, use: FileUse) -> Publisher:
+        address, known = address_of(held, PORTS["http"]), self._publishers.get(held.task_id)
+        if known is not None and known.traefik.address == address:
+            return known
+        path = self._root.files(held.runtime, held.task_id) / place_of(0, use, held.runtime)
+        folder = path if use.form is FileForm.FOLDER else path.parent
+        traefik = TraefikTask(held.task_id, self._runtimes[held.runtime], folder, address)
+        on_places = partial(self._holds.put_places, held.task_id)
+        return Publisher(traefik, partial(self._holds.put, held.task_id), on_places)
+
+    async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
+        """Return the URL at which each task reaches the agent, if the cluster has an account or a
+        service that goes to zero."""
+        account = routes.http_entries.get(ENTRY)
+        if account is not None:
+            self._challenges.thumbprint = account.thumbprint
+        elif not tasks or not any(one.goes_to_zero for one in routes.services.values()):
+            return {}
+        try:
+            addresses = {one.task_id: own_address_for(one.address or LOOPBACK) for one in tasks}
+            self._challenges.keep(addresses.values())
+            urls = {key: await self._challenges.url_at(one) for key, one in addresses.items()}
+        except OSError as error:
+            if not self._obstacle:
+                log.warning("cannot listen for challenges and waiting requests: %s", error)
+            self._obstacle = f"its agent cannot listen for challenges and waiting requests: {error}"
+            return {}
+        self._obstacle = ""
+        return urls
+
+    async def _fetch(self, names: Sequence[str]) -> Mapping[str, tuple[str, str]]:
+        manager = self._manager()
+        if manager is None:
+            raise Unavailable("no manager serves this node")
+        link = self._endpoint.link(manager)
+        reply = await link.call(Lane.DATA, KEYS, list(names), timeout_s=FETCH_S)
+        return codec.decode(b"".join(reply.payloads), dict[str, tuple[str, str]])
+
+    async def _tell_counts(self, request: Request) -> Reply:
+        """Return a `NodeCounts` for the services in the request.
+
+        During an update, a Traefik that starts or stops may not answer while the other one serves.
+        """
+        services = codec.structure(request.body, list[ServiceId])
+        entries: dict[str, dict[ServiceId, Counts]] = {}
+        failure = Unavailable("its Traefik does not run yet")
+        for task_id, publisher in list(self._publishers.items()):
+            try:
+                page = await publisher.traefik.metrics()
+            except Unavailable as error:
+                failure = error
+                continue
+            counts = await asyncio.to_thread(counts_in, page, services)
+            waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
+            entries[f"{task_id} {started_at(page)}"] = {
+                key: evolve(one, held=waiting.get(key, 0)) for key, one in counts.items()
+            }
+        if not entries:
+            raise failure
+        return Reply(None, (codec.encode(NodeCounts(entries=entries)),))
+
+    async def _tell_status(self, request: Request) -> Reply:
+        statuses = (one.status for one in self._publishers.values())
+        absent = EntryStatus(obstacle="Traefik does not run yet")
+        best = min(statuses, key=lambda one: one.obstacle, default=absent)
+        return Reply(None, (codec.encode(evolve(best, obstacle=best.obstacle or self._obstacle)),))

@@ -1,0 +1,147 @@
+"""Let requests wait in Traefik until their service has a ready task.
+
+Traefik's `forwardAuth` asks the agent before it passes a request on, and the agent delays its
+answer. The request and its body stay with Traefik.
+
+A request that has left for a task cannot come back. So it waits until the task listens: if the
+task or its host fails before that, the request is still here for the replacement.
+"""
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+
+from meshswarm.features.entry.agent.listening import Listening
+from meshswarm.features.entry.agent.second_pass import HOLD, HOLD_S, ROUND_S, ROUNDS
+from meshswarm.ids import ServiceId, TaskId
+
+MAX_HELD = 1_000
+"""How many requests may wait for one service on one node."""
+
+MAX_HELD_IN_ALL = 4_000
+"""How many requests may wait on one node."""
+
+CLOSE_S = 5.0
+"""How long Traefik has to read an answer."""
+
+_REQUEST = re.compile(rf"GET {HOLD}([\w-]+)/([\w-]+)/([0-9]{{1,2}}) HTTP/1\.".encode())
+
+_GO_ON = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+
+
+def is_hold(line: bytes) -> bool:
+    """Return whether this is the first line of Traefik's question about a request."""
+    return _REQUEST.match(line) is not None
+
+
+def _refusal(why: str) -> bytes:
+    head = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\nRetry-After: 5\r\n"
+    return f"{head}Content-Length: {len(why) + 1}\r\nConnection: close\r\n\r\n{why}\n".encode()
+
+
+class Holds:
+    """The waiting requests of one node. `news` is set when the first one waits for a service."""
+
+    def __init__(self) -> None:
+        self.waiting: Counter[ServiceId] = Counter()
+        self.news = asyncio.Event()
+        self._ready: dict[TaskId, Mapping[ServiceId, bool]] = {}
+        self._places: dict[TaskId, Mapping[ServiceId, Sequence[str]]] = {}
+        self._unheard: dict[tuple[TaskId, ServiceId], Listening] = {}
+        """The services that requests have waited for, until one of their tasks listens."""
+        self._changed = asyncio.Event()
+
+    def put_places(self, entry: TaskId, places: Mapping[ServiceId, Sequence[str]]) -> None:
+        """Note where this Traefik sends the requests of each service that may go to zero."""
+        self._places[entry] = places
+        self._unheard = {k: one for k, one in self._unheard.items() if self._is_known(*k)}
+
+    def put(self, entry: TaskId, ready: Mapping[ServiceId, bool]) -> None:
+        """Note the services that may go to zero, and whether this Traefik has a task for each."""
+        if ready != self._ready.get(entry):
+            self._ready[entry] = ready
+            self._changed.set()
+            self._changed = asyncio.Event()
+
+    def keep(self, entries: Collection[TaskId]) -> None:
+        """Forget all other tasks of the entry."""
+        self._ready = {key: one for key, one in self._ready.items() if key in entries}
+        self._places = {key: one for key, one in self._places.items() if key in entries}
+        self._unheard = {key: one for key, one in self._unheard.items() if key[0] in entries}
+
+    def _is_known(self, entry: TaskId, service: ServiceId) -> bool:
+        return entry not in self._places or service in self._places[entry]
+
+    async def serve(
+        self, line: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Answer a question for which `is_hold` is true. Traefik hangs up if its client does."""
+        found = _REQUEST.match(line)
+        assert found is not None
+        entry, service = TaskId(found[1].decode()), ServiceId(found[2].decode())
+
+        async def answer() -> None:
+            writer.write(await self.answer(entry, service, int(found[3])))
+
+        async with asyncio.timeout(ROUND_S + CLOSE_S), asyncio.TaskGroup() as group:
+            answering = group.create_task(answer(), name="held request")
+            await _until_closed(reader)
+            answering.cancel()
+
+    async def answer(self, entry: TaskId, service: ServiceId, round_: int) -> bytes:
+        """Wait for one of `ROUNDS` rounds at most, and return the response for Traefik."""
+        if self._is_held(entry, service):
+            is_full = self.waiting[service] >= MAX_HELD or self.waiting.total() >= MAX_HELD_IN_ALL
+            if is_full and round_ == 1:
+                return _refusal("The service is starting, and too many requests wait for it.")
+            await self._wait(entry, service)
+        state = self._state(entry, service)
+        if state is None:
+            return _refusal("The service was changed or removed while it was starting.")
+        if not state and round_ >= ROUNDS:
+            return _refusal(f"The service has not started within {HOLD_S:g} s.")
+        return _GO_ON
+
+    def _state(self, entry: TaskId, service: ServiceId) -> bool | None:
+        """Return whether the service is ready; None if its requests are no longer held. An agent
+        that has just started does not know yet, and lets the request wait."""
+        return self._ready[entry].get(service) if entry in self._ready else False
+
+    def _is_held(self, entry: TaskId, service: ServiceId) -> bool:
+        state = self._state(entry, service)
+        return state is False or (state is True and (entry, service) in self._unheard)
+
+    async def _wait(self, entry: TaskId, service: ServiceId) -> None:
+        if not self.waiting[service]:
+            self.news.set()
+        self.waiting[service] += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ROUND_S):
+                    while self._is_held(entry, service):
+                        await self._next_change(entry, service)
+        finally:
+            self.waiting -= Counter([service])
+
+    async def _next_change(self, entry: TaskId, service: ServiceId) -> None:
+        """Wait for news of the service's tasks or, if it has a ready one, try to connect to it."""
+        key = (entry, service)
+        if not self._state(entry, service):
+            if entry in self._ready:  # names that only a request knows must not fill the table
+                self._unheard.setdefault(key, Listening())
+            await self._changed.wait()
+            return
+        listening = self._unheard[key]
+        async with listening.turn:
+            if self._unheard.get(key) is listening and self._state(entry, service):
+                places = self._places.get(entry, {}).get(service, ())
+                if await listening.is_heard(places):
+                    self._unheard.pop(key, None)
+
+
+async def _until_closed(reader: asyncio.StreamReader) -> None:
+    with suppress(OSError):
+        while await reader.read(1 << 16):
+            pass

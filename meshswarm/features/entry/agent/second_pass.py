@@ -1,0 +1,73 @@
+"""Make the parts of Traefik's document for services that may go to zero replicas. Pure.
+
+A request keeps the document with which it began, so it never sees a task that starts later. After
+it has waited (see `holds`), Traefik therefore sends it to its own entry point on loopback. There it
+meets the newest document. The service's middlewares act on the first pass only.
+"""
+
+from collections.abc import Iterable
+
+from meshswarm.entry.labels import Balancer, Tree
+from meshswarm.features.entry.decide.traefik import HELD, HELD_PORT
+from meshswarm.ids import ServiceId, TaskId
+from meshswarm.network.endpoints import Endpoint, Standing
+
+HOLD = "/hold/"
+
+ROUND_S, ROUNDS = 24.0, 5
+"""Traefik gives `forwardAuth` 30 s, so a request waits in several of these middlewares in turn."""
+
+HOLD_S = ROUND_S * ROUNDS
+"""How long a request waits for a task."""
+
+PATIENT = "patient-retry"
+PATIENT_RETRY = {"retry": {"attempts": "60", "initialinterval": "150ms"}}
+"""A task without a health check gets requests before it listens. This retries for about 12 s."""
+
+_HEADER = "X-Meshswarm-Held"
+
+
+def is_ready(tasks: Iterable[Endpoint]) -> bool:
+    """Return whether requests go straight to these tasks. They wait for one that still starts, and
+    avoid one that leaves."""
+    return any(one.standing in (Standing.SERVING, Standing.SILENT) for one in tasks)
+
+
+def held_name(balancer: str) -> str:
+    """Return the name of the middleware and of the service that replace this balancer while its
+    requests wait. No label can have such a name."""
+    return f"held+{balancer}"
+
+
+def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -> dict[str, Tree]:
+    """Return the routers, middlewares and services through which requests wait for a balancer."""
+    held, port = held_name(name), entry.host_ports.get(f"{HELD_PORT}/tcp", HELD_PORT)
+    rounds = {
+        f"{held}+{number}": {
+            "forwardauth": {"address": f"{hold_url}/{number}", "authrequestheaders": [_HEADER]}
+        }
+        for number in range(1, ROUNDS + 1)
+    }
+    scheme = "h2c" if balancer.scheme == "h2c" else "http"
+    router = {
+        "entrypoints": HELD,
+        "rule": f"Header(`{_HEADER}`, `{name}`)",
+        "middlewares": [f"{held}+unmark", PATIENT],
+        "service": name,
+    }
+    middlewares = {
+        held: {"chain": {"middlewares": [*rounds, f"{held}+mark"]}},
+        f"{held}+mark": {"headers": {"customrequestheaders": {_HEADER: name}}},
+        f"{held}+unmark": {"headers": {"customrequestheaders": {_HEADER: ""}}},
+    }
+    servers = [{"url": f"{scheme}://127.0.0.1:{port}"}]
+    return {
+        "routers": {f"{HELD}-{name}": router},
+        "middlewares": rounds | middlewares,
+        "services": {held: {"loadbalancer": {"passhostheader": "true", "servers": servers}}},
+    }
+
+
+def hold_url(agent_url: str, entry: TaskId, service: ServiceId) -> str:
+    """Return the URL at which the entry asks its agent about requests for the service."""
+    return f"{agent_url}{HOLD}{entry}/{service}"

@@ -1,0 +1,170 @@
+"""Order certificates while this manager leads, and give them to the nodes that run an entry.
+
+The rows have everything that a new leader needs. Orders run one after the other.
+
+*Invariant:* A private key enters the log only sealed, and leaves a manager only for a node with a
+task of the entry.
+"""
+
+import asyncio
+import logging
+import time
+
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.entry.routing import route, sources_of
+from meshswarm.errors import Corrupt, Denied, MeshswarmError, Unavailable
+from meshswarm.features.entry.decide import orders
+from meshswarm.features.entry.leader.order_process import Order, Result, carry_out
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import NODES
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.entry import (
+    ENTRY,
+    KEYS,
+    SEALED_ACCOUNT,
+    SEALED_CERTIFICATE,
+    AcmeAccount,
+    Certificate,
+    EntrySettings,
+    Issued,
+    SealedKey,
+)
+from meshswarm.model.task import Task
+from meshswarm.network.endpoints import Standing, standing_of
+from meshswarm.store.handlers.entry import MAX_CERTIFICATES
+from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
+from meshswarm.store.view import View
+
+log = logging.getLogger("meshswarm.certificates")
+
+LOOK_S = 1.0
+AFTER_ERROR_S = 5.0
+
+
+class CertificateKeeper:
+    """A part of each manager."""
+
+    def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:
+        self._driver = manager.driver
+        self._proposals = manager.proposals
+        self._vault = manager.vault
+        self._routes = manager.sessions.routes
+        self._wanted: tuple[object, frozenset[str]] = (None, frozenset())
+        self._unsaved: tuple[Order, Result] | None = None
+        """A finished order that the cluster has not stored yet, such as during an election."""
+        endpoint.on_call(KEYS, self._give, roles=NODES)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            core = self._driver.core
+            try:
+                if self._unsaved is None and core.leader == core.id:
+                    await self._look(self._driver.hub.view)
+                if self._unsaved is not None:
+                    await self._save(*self._unsaved)
+                    self._unsaved = None
+            except MeshswarmError as error:  # the next round tries again
+                log.warning("cannot keep the certificates: %s", error.message)
+                await asyncio.sleep(AFTER_ERROR_S)
+
+    async def _look(self, view: View) -> None:
+        """Take the next step, if an entry serves."""
+        entry, rows = view.http_entries.get(ENTRY), view.certificates
+        if entry is None or not any(_serves(view, task) for task in _entry_tasks(view)):
+            return
+        names = await self._names(view, entry.settings)
+        for name in orders.useless(names, rows.values(), _now_ms()):
+            await self._proposals.propose(ForgetCertificate(name=name))
+        due = orders.due(names, rows, entry.settings, _now_ms())
+        row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
+        if row is not None and entry.account is None:
+            await self._make_account(row)
+        elif row is not None and entry.account is not None:
+            key = self._opened(SEALED_ACCOUNT, entry.account.key)
+            # Any entry may get the challenge, so all should have the account by then.
+            await self._routes.confirm(entry.version, everywhere=True)
+            await self._proposals.propose(PutCertificate(certificate=orders.begun(row, _now_ms())))
+            order = Order(name=row.name, settings=entry.settings, account_key=key)
+            self._unsaved = order, await carry_out(order)
+
+    async def _names(self, view: View, settings: EntrySettings) -> frozenset[str]:
+        if self._wanted[0] != (view.services, settings):
+            parts = await asyncio.to_thread(lambda: route(sources_of(view.services.values())))
+            self._wanted = (view.services, settings), orders.wanted_names(parts, settings)
+        return self._wanted[1]
+
+    async def _make_account(self, needing: Certificate) -> None:
+        made = await carry_out(Order())
+        if made.error:
+            row = orders.failed(needing, made.error, _now_ms())
+            await self._proposals.propose(PutCertificate(certificate=row))
+            raise Unavailable(made.error)
+        account = AcmeAccount(
+            key=await self._seal(SEALED_ACCOUNT, made.key), thumbprint=made.thumbprint
+        )
+        await self._proposals.propose(PutAcmeAccount(account=account))
+
+    async def _save(self, order: Order, result: Result) -> None:
+        """Store the result, also if another manager leads by now."""
+        name = order.name
+        row = (await self._proposals.read()).certificates.get(name)
+        if row is None:  # nobody wants it any more
+            return
+        if result.error:
+            log.warning("order name=%s: %s", name, result.error)
+        if result.chain:
+            issued = Issued(
+                chain=result.chain,
+                key=await self._seal(_bound_to(name), result.key),
+                authority=order.settings.authority,
+                not_before_ms=result.not_before_ms,
+                not_after_ms=result.not_after_ms,
+            )
+            row = orders.succeeded(row, issued, _now_ms())
+            log.info("obtained a certificate name=%s", name)
+        else:
+            row = orders.failed(row, result.error, _now_ms(), result.retry_at_ms)
+        await self._proposals.propose(PutCertificate(certificate=row))
+
+    async def _give(self, request: Request) -> Reply:
+        """Return the chain and the key for each name that has a certificate."""
+        view, peer = await self._proposals.read(), request.peer
+        if not any(task.node_id == peer.id for task in _entry_tasks(view)):
+            raise Denied(f"{peer.name} runs no entry, so it gets no certificates")
+        pairs: dict[str, list[str]] = {}
+        for name in set(codec.structure(request.body, list[str])):
+            if (row := view.certificates.get(name)) and (issued := row.issued):
+                try:
+                    pairs[name] = [issued.chain, self._opened(_bound_to(name), issued.key).decode()]
+                except Corrupt as error:  # the other hosts still get theirs
+                    log.error("%s: meshswarm entry renew %s", error.message, name)
+        return Reply(None, (codec.encode(pairs),))
+
+    async def _seal(self, name: str, key: bytes) -> SealedKey:
+        sealed = await self._vault.seal(name, key)
+        return SealedKey(sealed=sealed.sealed, key_id=sealed.key_id)
+
+    def _opened(self, name: str, key: SealedKey) -> bytes:
+        return self._vault.unsealed(name, key.sealed, key.key_id)
+
+
+def _bound_to(name: str) -> str:
+    return SEALED_CERTIFICATE + name
+
+
+def _entry_tasks(view: View) -> list[Task]:
+    service = view.service_named(ENTRY)
+    tasks = view.tasks_of(service.id) if service else ()
+    return [task for task in tasks if not task.status.state.is_terminal]
+
+
+def _serves(view: View, task: Task) -> bool:
+    node = view.nodes.get(task.node_id) if task.node_id else None
+    return standing_of(task, node) is Standing.SERVING
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,1 @@
+"""Send images to the nodes over the mesh, without a registry."""

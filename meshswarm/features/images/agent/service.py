@@ -1,0 +1,162 @@
+"""Connect the parts of this package, and answer the calls of clients and other agents."""
+
+import asyncio
+import platform
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.runtimes.docker.images.image_engine import EngineImage, ImageEngine
+from meshswarm.agent.settings import AgentIdentity
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.features.images.agent.blob_cache import BlobCache
+from meshswarm.features.images.agent.cluster_calls import ClusterCalls
+from meshswarm.features.images.agent.engine_store import EngineStore
+from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
+from meshswarm.features.images.agent.image_transfers import Transfers
+from meshswarm.features.images.agent.supply import Supply
+from meshswarm.features.images.agent.upkeep import Upkeep
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model import image_messages as messages
+from meshswarm.model.image import Manifest, short
+from meshswarm.model.image_messages import Fetch, Offer, Progress, Read
+
+LOOKS_S = (0.002, 0.003, 0.005, *(0.02,) * 25)
+"""The pauses after which a client's question looks for news of a transfer. Then it is answered."""
+
+MAX_OFFERS = 256
+"""How many manifests of images from registries are remembered. Then the oldest is forgotten."""
+
+
+class ImageService:
+    """Everything that an agent does for images. `supply` serves its tasks."""
+
+    def __init__(
+        self,
+        engine: ImageEngine,
+        cluster: ClusterCalls,
+        space: DiskSpace,
+        identity: AgentIdentity,
+        folder: Path,
+        cache_bytes: int,
+    ) -> None:
+        self._engine, self._cluster, self._node = engine, cluster, identity.name
+        self._cache = BlobCache(folder / "blobs")
+        self._store = EngineStore(engine, self._cache, space, folder / "names", identity.cluster_id)
+        self._transfers = Transfers(self._cache, self._store, cluster, space, self._node)
+        self.upkeep = Upkeep(self._cache, self._store, cluster, self._transfers, cache_bytes)
+        own = f"linux/{platform.machine()}"
+        self.supply = Supply(self._store, cluster, self._transfers, self._node, own)
+        self._offers: dict[str, Manifest] = {}
+        self._offering = asyncio.Lock()
+
+    def serve(self, endpoint: Endpoint) -> None:
+        """Register the methods. `features.images.access` says who may call them."""
+        serve_call(endpoint, messages.FETCH, self._fetch)
+        serve_call(endpoint, messages.PUT, self._put)
+        serve_call(endpoint, messages.EXPORT, self._export)
+        serve_call(endpoint, messages.OFFER, self._offer)
+        serve_call(endpoint, messages.TIDY, self._tidy)
+        serve_stream(endpoint, messages.READ, self._read)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._transfers.run(), name="image transfers")
+                group.create_task(self.upkeep.run(), name="image upkeep")
+        finally:
+            self._engine.close()
+
+    async def _fetch(self, request: Request) -> Reply:
+        fetch: Fetch = codec.structure(request.body, Fetch, lenient=True)
+        transfer = await self._transfer_for(fetch)
+        download, uploads = transfer.download, self._transfers.uploads
+        download.has_client |= fetch.can_upload
+        for pause_s in LOOKS_S if fetch.waits else ():
+            if transfer.is_over or (fetch.can_upload and uploads.wanted(download.image.manifest)):
+                break
+            await asyncio.sleep(pause_s)
+        is_over = transfer.is_over and transfer.version >= fetch.version
+        if is_over and transfer.failure is not None:
+            raise Conflict(transfer.failure.message, hint=transfer.failure.hint)
+        part, offset = uploads.wanted(download.image.manifest) or (None, 0)
+        progress = Progress(
+            text=transfer.text("the image"),
+            is_done=is_over,
+            received_bytes=download.received_bytes,
+            wanted=part.blob if part else None,
+            offset=offset,
+        )
+        return Reply(codec.unstructure(progress))
+
+    async def _transfer_for(self, fetch: Fetch) -> Transfer:
+        transfer = self._transfers.latest(fetch.digest, loads=fetch.loads)
+        if transfer is not None and transfer.version >= fetch.version:
+            return transfer
+        location = await self._cluster.find(fetch.digest, fetch.version)
+        if location.image is None:
+            raise NotFound(f"the cluster has no image {short(fetch.digest)}", hint="push it again")
+        return self._transfers.start(location.image, location, loads=fetch.loads)
+
+    async def _put(self, request: Request) -> Reply:
+        digest, offset = codec.structure(request.body, tuple[str, int])
+        return Reply(await self._transfers.uploads.put(digest, offset, request.payloads))
+
+    async def _read(self, request: Request) -> AsyncIterator[Chunk]:
+        read: Read = codec.structure(request.body, Read, lenient=True)
+        if read.offset < 0:
+            raise Invalid("an offset must not be negative")
+        offered = self._offers.get(read.image)
+        if read.is_offered and (offered is None or read.blob not in offered.blobs()):
+            raise NotFound(f"it has not offered layer {short(read.blob.digest)}")
+        try:
+            if read.insists:
+                await self._cache.disk.run(self._cache.files.drop_if_damaged, read.blob)
+                if not await self._cache.has(read.blob):
+                    problem = await self._store.recover(read.image, read.blob)
+                    if problem and not read.waits:
+                        raise NotFound(f"layer {short(read.blob.digest)}: {problem}")
+            async for piece in self._cache.pieces(read.blob, read.offset, waits=read.waits):
+                yield Chunk(None, (piece,))
+        except OSError as error:
+            raise disk_error(error, self._node) from error
+
+    async def _export(self, request: Request) -> Reply:
+        name: str = codec.structure(request.body, str)
+        found = await self._store.inspect(name)
+        if found is None:
+            raise NotFound(f"there is no image {name} in the engine of {self._node}")
+        return Reply([codec.unstructure(await self._exported(found, name)), found.id])
+
+    async def _offer(self, request: Request) -> Reply:
+        offer: Offer = codec.structure(request.body, Offer, lenient=True)
+        copy, pulled = self._store.own_name(offer.digest), f"{offer.repository}@{offer.digest}"
+        found = await self._store.inspect(pulled) or await self._store.inspect(copy)
+        if found is None or found.platform != offer.platform:
+            return Reply(None)
+        async with self._offering:
+            manifest, files = self._offers.get(offer.digest), self._cache.files
+            blobs = manifest.blobs() if manifest else ()
+            missing = await self._cache.disk.run(files.missing_bytes, blobs)
+            if manifest is None or missing:
+                manifest = self._offers[offer.digest] = await self._exported(
+                    found, offer.repository
+                )
+            if len(self._offers) > MAX_OFFERS:
+                del self._offers[next(iter(self._offers))]
+        return Reply(codec.unstructure(manifest))
+
+    async def _exported(self, found: EngineImage, name: str) -> Manifest:
+        try:
+            return await self._store.export(found, name)
+        except OSError as error:
+            raise disk_error(error, self._node) from error
+
+    async def _tidy(self, request: Request) -> Reply:
+        is_dry = codec.structure(request.body, dict[str, bool]).get("dry_run", True)
+        freed, names = await self.upkeep.tidy(is_thorough=True, is_dry=is_dry)
+        return Reply({"bytes": freed, "images": names})

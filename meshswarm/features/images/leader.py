@@ -1,0 +1,122 @@
+"""Tell agents where to get an image, and which images to keep. All of it follows from the view."""
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+
+from meshswarm.errors import Denied, Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import NODES, PeerRole
+from meshswarm.mesh.requests import Reply, Request, in_parts
+from meshswarm.model.image import Image, short
+from meshswarm.model.image_messages import DUTIES, FIND, Duties, Location, Source
+from meshswarm.model.node import Node, NodeRole
+from meshswarm.store.lookups.images import KEEPERS, engine_nodes, pinned_digests
+from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
+from meshswarm.store.view import View
+
+MAX_UPSTREAM = 3
+MAX_OTHERS = 12
+"""How many nodes are asked for a layer: before the asking node in the chain, and elsewhere."""
+
+
+def serve_image_directory(endpoint: Endpoint, view: Callable[[], View]) -> None:
+    """Register the methods on a manager's endpoint."""
+
+    async def find(request: Request) -> Reply:
+        digest: str = codec.structure(request.body, str)
+        if request.peer.role is PeerRole.WORKER:
+            check_needs(view(), request.peer.id, digest)
+        return Reply(None, in_parts(codec.encode(location_of(view(), request.peer.id, digest))))
+
+    async def duties(request: Request) -> Reply:
+        held: list[str] = codec.structure(request.body, list[str])
+        return Reply(None, in_parts(codec.encode(duties_of(view(), request.peer.id, held))))
+
+    endpoint.on_call(FIND, find, roles=NODES)
+    endpoint.on_call(DUTIES, duties, roles=NODES)
+
+
+def check_needs(view: View, node_id: NodeId, digest: str) -> None:
+    """Raise `Denied` unless the image was pushed to the node, or the node keeps or runs it."""
+    image = view.images.get(digest)
+    if image and (node_id in image.nodes or node_id in _keepers(image, _able(view))):
+        return
+    tasks = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
+    if not any(view.spec_of(task).task.image_digest == digest for task in tasks):
+        raise Denied(f"no task of this node runs the image {short(digest)}")
+
+
+def location_of(view: View, node_id: NodeId, digest: str) -> Location:
+    """Return where a node gets an image.
+
+    All nodes see the same chain: the targets of the push, then the nodes with tasks of the image.
+    """
+    able, image, running = _able(view), view.images.get(digest), _running(view, digest)
+    order = [one for one in able if one in running]
+    keepers, upstream = [], []
+    if image is None:
+        # A copy cannot be checked against a registry's digest, so not every worker is asked.
+        order += [one for one, node in able.items() if node.role is NodeRole.MANAGER]
+    else:
+        keepers = _keepers(image, able)
+        order = [one for one in dict.fromkeys((*keepers, *image.nodes, *order)) if one in able]
+        if node_id in order:
+            upstream = order[: order.index(node_id)][::-1][:MAX_UPSTREAM]
+        order += able
+    others = [one for one in dict.fromkeys(order) if one != node_id and one not in upstream]
+    return Location(
+        index=view.index,
+        image=image,
+        upstream=tuple(Source(one, able[one].name) for one in upstream),
+        others=tuple(Source(one, able[one].name) for one in others[:MAX_OTHERS]),
+        is_keeper=node_id in keepers,
+    )
+
+
+def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
+    """Return what a node keeps. `held` are the digests of the images that it gave its engine."""
+    if node_id not in view.nodes:
+        raise Unavailable("this manager does not know the node yet")
+    if not view.images and not held:
+        return Duties(index=view.index)
+    able, pinned = _able(view), pinned_digests(view)
+    # A node that just came back still counts as down, and must not drop its blobs for that.
+    able.setdefault(node_id, view.nodes[node_id])
+    kept = {
+        image.digest: tuple(one.digest for one in (image.manifest.config, *image.manifest.layers))
+        for image in view.images.values()
+        if node_id in _keepers(image, able)
+    }
+    return Duties(
+        index=view.index,
+        obsolete=tuple(one for one in held if one not in view.images and one not in pinned),
+        pinned={digest: blobs for digest, blobs in kept.items() if digest in pinned},
+        unpinned=tuple({blob for digest in kept.keys() - pinned for blob in kept[digest]}),
+    )
+
+
+def _able(view: View) -> dict[NodeId, Node]:
+    return {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_TRANSFERS)}
+
+
+def _keepers(image: Image, able: dict[NodeId, Node]) -> list[NodeId]:
+    substitutes = (one for one, node in able.items() if not node.description.low_disk)
+    keepers: list[NodeId] = []
+    for one in chain(image.nodes, substitutes):
+        if one in able and one not in keepers:
+            keepers.append(one)
+        if len(keepers) == KEEPERS:
+            break
+    return keepers
+
+
+def _running(view: View, digest: str) -> set[NodeId | None]:
+    """Return the nodes with tasks of the image, also ended ones."""
+    nodes: set[NodeId | None] = set()
+    for service_id, revisions in view.revisions.items():
+        if numbers := {at for at, one in revisions.items() if one.task.image_digest == digest}:
+            tasks = (view.tasks[one] for one in view.tasks_by_service.get(service_id, ()))
+            nodes.update(task.node_id for task in tasks if task.revision in numbers)
+    return nodes

@@ -1,0 +1,1 @@
+"""Add and remove workers as the load needs them, through a provider."""

@@ -1,0 +1,260 @@
+"""Find out how many more nodes the waiting tasks need, and whether a node's tasks fit elsewhere."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from attrs import evolve, frozen
+
+from meshswarm.control.nodes.drain import obstacle
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import granted, refusal
+from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.loads import Load, more_of
+from meshswarm.control.scheduling.max_skew import skew_of
+from meshswarm.control.scheduling.schedule import home_of_task
+from meshswarm.control.services.slots import Slot
+from meshswarm.features.pools.decide.kept_nodes import job_on
+from meshswarm.ids import NodeId
+from meshswarm.model.addresses import DEFAULT_POOL
+from meshswarm.model.network import Wire
+from meshswarm.model.node import Availability, Node, NodeDescription, NodeRole, NodeState
+from meshswarm.model.node_pool import NodeOffer, NodePool, PoolPhase
+from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Reason, Task
+from meshswarm.store.view import View
+
+_WIRE = Wire(address="192.0.2.1", pool=DEFAULT_POOL, public_key="A" * 43 + "=")
+"""A new node is assumed to take part in all networks, until a real node of the pool does not."""
+
+
+@frozen(kw_only=True)
+class Demand:
+    """The demand on a pool, from the tasks that have no room."""
+
+    tasks: int = 0
+    """The tasks that need further nodes, and that such nodes would take."""
+    nodes: int = 0
+    """How many further nodes these tasks need."""
+    services: tuple[str, ...] = ()
+    unfit: str = ""
+    """Why further nodes would not help a task that waits; empty if there is no such task."""
+    is_disappointed: bool = False
+    """Whether the pool's offer suits a waiting task, and its real nodes do not."""
+
+
+@frozen
+class _Group:
+    """Tasks with the same needs."""
+
+    name: str
+    spec: TaskSpec
+    tasks: tuple[Task, ...]
+
+
+def imagined(offer: NodeOffer, name: str) -> Node:
+    """Return the row that a new node with this offer would have."""
+    return Node(
+        id=NodeId(f"new-{name}"),
+        name=name,
+        role=NodeRole.WORKER,
+        labels=offer.labels,
+        state=NodeState.READY,
+        number=1,
+        description=NodeDescription(
+            hostname=name,
+            os=offer.os,
+            arch=offer.arch,
+            resources=offer.resources,
+            devices=offer.devices,
+            runtimes=offer.runtimes,
+            wire=_WIRE,
+        ),
+    )
+
+
+class Room:
+    """Answers questions about the room for tasks in one view."""
+
+    def __init__(self, view: View, now_ms: int) -> None:
+        self._view, self._now_ms = view, now_ms
+        self._whatif = PassState(view, now_ms)
+        self._open = [node for node in view.sorted_nodes() if _is_open(node)]
+
+    def demand(self, pool: NodePool) -> Demand:
+        """Return what the tasks need that fit no present node, and no node that is on its way."""
+        groups = self._groups(self._wanting())
+        if not groups:
+            return Demand()
+        coming = {
+            one.node_id or one.name: imagined(other.spec.offer, one.name)
+            for _, other in sorted(self._view.node_pools.items())
+            for one in other.state.nodes
+            if one.phase.is_coming
+        }
+        nodes = [*(node for node in self._open if node.id not in coming), *coming.values()]
+        loads = {node.id: self._base_load(node) for node in coming.values()}
+        new, sample = imagined(pool.spec.offer, f"{pool.name}-new"), sample_of(self._view, pool)
+        with_new = evolve(self._view, nodes=self._view.nodes.set(new.id, new))
+        packing = _Packing(PassState(with_new, self._now_ms), nodes, loads)
+        present, base, found = len(nodes), self._base_load(new), Demand()
+        for group in groups:
+            left = packing.place(group, len(group.tasks), stop=present)
+            if not left:
+                continue
+            against = refusal(new, group.spec, base, group.name)
+            real = sample and refusal(sample, group.spec, self._base_load(sample), group.name)
+            if against is not None:
+                found = evolve(found, unfit=f"{group.name} waits, but a new node {against}")
+            elif sample is not None and real is not None:
+                unfit = f"{group.name} waits, but unlike the pool's offer, {sample.name} {real}"
+                found = evolve(found, unfit=unfit, is_disappointed=True)
+            elif placed := left - packing.place(group, left, start=present, more=(new, base)):
+                services = tuple(dict.fromkeys((*found.services, group.name)))
+                found = evolve(found, tasks=found.tasks + placed, services=services)
+        return evolve(found, nodes=len(nodes) - present)
+
+    def why_needed(self, node: Node) -> str:
+        """Return why the node's tasks cannot all move to other nodes; empty if they can."""
+        view = self._view
+        if job := job_on(view, node.id):
+            return f"it runs the job {job}"
+        tasks = [
+            one for one in view.tasks_on(node.id) if one.is_live and self._is_placed_alone(one)
+        ]
+        for task in tasks:
+            if against := obstacle(view, Slot(number=task.slot, tasks=(task,))):
+                return f"{task.service_name}.{task.slot} stays: {against}"
+        if not tasks:
+            return ""
+        closed = evolve(node, availability=Availability.DRAIN)
+        without = PassState(evolve(view, nodes=view.nodes.set(node.id, closed)), self._now_ms)
+        without.loads = self._whatif.loads
+        packing = _Packing(without, [one for one in self._open if one.id != node.id], {})
+        for group in self._groups(task for task in tasks if not self._has_successor(task)):
+            if packing.place(group, len(group.tasks)):
+                return f"no other node has room for its tasks of {group.name}"
+        return ""
+
+    def _wanting(self) -> Iterator[Task]:
+        """Yield the tasks that wait for a node, and those that stay on a closed node for lack of
+        another."""
+        view = self._view
+        unplaced = (view.tasks[one] for ids in view.unplaced.values() for one in ids)
+        tasks = [task for task in unplaced if task.status.reason is Reason.NO_SUITABLE_NODE]
+        for node in view.nodes.values():
+            is_down = node.state is NodeState.DOWN
+            if is_down or node.availability is Availability.DRAIN:
+                tasks += (
+                    task
+                    for task in view.tasks_on(node.id)
+                    if task.is_live
+                    and not self._has_successor(task)
+                    and (is_down or not obstacle(view, Slot(number=task.slot, tasks=(task,))))
+                )
+        for task in filter(self._is_placed_alone, tasks):
+            home = home_of_task(self._whatif, task)
+            if home is None or not home.is_firm:
+                yield task
+
+    def _is_placed_alone(self, task: Task) -> bool:
+        """Return whether the scheduler chooses the task's node: it is neither global nor a
+        follower."""
+        return task.slot > 0 and self._view.spec_of(task).task.anchor_service is None
+
+    def _has_successor(self, task: Task) -> bool:
+        if not task.slot:
+            return False
+        rows = self._whatif.slots_of(task.service_id).rows_of([task.slot])
+        return any(other.is_live and other.node_id != task.node_id for other in rows)
+
+    def _groups(self, tasks: Iterable[Task]) -> list[_Group]:
+        """Return the tasks in groups, the largest reservations first."""
+        alike: dict[tuple[str, int], list[Task]] = {}
+        for task in tasks:
+            alike.setdefault((task.service_name, task.revision), []).append(task)
+        view = self._view
+        groups = [
+            _Group(name, with_followers(view, name, view.spec_of(rows[0]).task), tuple(rows))
+            for (name, _), rows in sorted(alike.items())
+        ]
+        return sorted(groups, key=_size, reverse=True)
+
+    def _base_load(self, node: Node) -> Load:
+        """Return the load that global services would put on the node if it were empty."""
+        load = Load()
+        for service in self._view.sorted_services():
+            spec, name = service.spec.task, service.spec.name
+            is_standing = service.spec.mode.is_global and service.id not in self._view.runs
+            if is_standing and refusal(node, spec, load, name) is None:
+                load = load.plus(more_of(spec, name), granted(node, spec, load))
+        return load
+
+
+def sample_of(view: View, pool: NodePool) -> Node | None:
+    """Return the pool's newest open node that was added with the present settings."""
+    nodes = [
+        view.nodes[one.node_id]
+        for one in pool.state.nodes
+        if one.phase is PoolPhase.RUNNING
+        and one.node_id is not None
+        and one.node_id in view.nodes
+        and one.node_id in view.members
+        and view.members[one.node_id].since_ms >= pool.updated_at_ms
+    ]
+    return next((node for node in reversed(nodes) if _is_open(node)), None)
+
+
+class _Packing:
+    """Puts tasks on the first node that the scheduler's filters accept, and counts their load."""
+
+    def __init__(self, whatif: PassState, nodes: list[Node], loads: dict[NodeId, Load]) -> None:
+        self._whatif, self._nodes, self._loads = whatif, nodes, loads
+        self._placed: dict[str, Counter[int]] = {}
+        """For each service, how many tasks each position in `nodes` got."""
+
+    def place(
+        self,
+        group: _Group,
+        count: int,
+        *,
+        start: int = 0,
+        stop: int | None = None,
+        more: tuple[Node, Load] | None = None,
+    ) -> int:
+        """Place `count` tasks on the nodes from `start` to `stop`, and return how many are left.
+
+        Copies of the node in `more` are added as long as they take tasks.
+        """
+        spec, name, weight = group.spec, group.name, more_of(group.spec, group.name)
+        skew = skew_of(self._whatif, spec, name, [task.id for task in group.tasks])
+        placed = self._placed.setdefault(name, Counter())
+        if skew is not None:
+            for known in placed.elements():
+                skew.note(self._nodes[known])
+        position = start
+        while count:
+            if position >= (len(self._nodes) if stop is None else stop):
+                if more is None or (skew is not None and skew.against(more[0])):
+                    break
+                self._nodes.append(evolve(more[0], id=NodeId(f"new-{position}")))
+                self._loads[self._nodes[-1].id] = more[1]
+            node = self._nodes[position]
+            load = self._loads.get(node.id) or self._whatif.load_of(node.id)
+            if refusal(node, spec, load, name) or (skew is not None and skew.against(node)):
+                position += 1
+                continue
+            self._loads[node.id] = load.plus(weight, granted(node, spec, load))
+            placed[position] += 1
+            count -= 1
+            if skew is not None:  # a zone that was too full may take a task now
+                skew.note(node)
+                position = start
+        return count
+
+
+def _is_open(node: Node) -> bool:
+    return node.state is NodeState.READY and node.availability is Availability.ACTIVE
+
+
+def _size(group: _Group) -> tuple[int, int]:
+    return group.spec.reservations.memory_bytes, group.spec.reservations.nano_cpus

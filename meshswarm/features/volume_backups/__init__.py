@@ -1,0 +1,1 @@
+"""Save the data of volumes, by hand or on a schedule, and restore it."""

@@ -1,0 +1,135 @@
+"""Answer the requests about backups of volumes."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.runtimes.interface import Runtime
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.volume_backups.agent.kept import KeptBackups
+from meshswarm.features.volume_backups.agent.staging import Staging
+from meshswarm.features.volume_backups.file import Note, Packer
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
+from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts, whole_of
+from meshswarm.model import volume_backup as backups
+from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.model.volume_backup import BackupSource, KeepOrder
+
+FOLDER = "volume-backups"
+
+QUOTED_BYTES = 400
+"""How much of a failed command's last errors is quoted. Its standard output may be data."""
+
+
+class BackupServer:
+    """Registers the methods on the endpoint."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        data: VolumeData,
+        space: DiskSpace,
+        data_dir: Path,
+        runtime_of: Callable[[TaskId], Runtime | None],
+        reach: Callable[[NodeId], Awaitable[NodeLink]],
+    ) -> None:
+        self._endpoint, self._data = endpoint, data
+        self._runtime_of, self._reach = runtime_of, reach
+        self._kept = KeptBackups(
+            data_dir / FOLDER,
+            data.node_name,
+            lambda size: space.require("the backup", data_bytes=size),
+        )
+        self._making: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """Backups of one volume take turns, or one would read the other's half-written dump."""
+        staging = Staging(data, space)
+        serve_stream(endpoint, backups.MAKE, self._make)
+        serve_stream(endpoint, backups.KEEP, self._keep)
+        serve_stream(endpoint, backups.READ, self._read)
+        serve_call(endpoint, backups.LIST, self._list)
+        serve_call(endpoint, backups.REMOVE, self._remove)
+        serve_stream(endpoint, backups.STAGE, staging.stage)
+        serve_call(endpoint, backups.PUT, staging.put)
+        serve_call(endpoint, backups.DISCARD, staging.discard)
+
+    def _make(self, request: Request) -> AsyncIterator[Chunk]:
+        return _chunks(self._made(codec.structure(request.body, BackupSource)))
+
+    def _read(self, request: Request) -> AsyncIterator[Chunk]:
+        return _chunks(self._kept.read(str(request.body)))
+
+    async def _keep(self, request: Request) -> AsyncIterator[Chunk]:
+        """Yield once the backup is kept. The work ends if the leader closes the stream."""
+        order = codec.structure(request.body, KeepOrder)
+        get = self._made if order.source.node_id == self._endpoint.id else self._fetched
+        async with aclosing(get(order.source)) as pieces:
+            await self._kept.keep(order.name, pieces, order.keep)
+        yield Chunk()
+
+    async def _list(self, request: Request) -> Reply:
+        listed = await asyncio.to_thread(codec.encode, await self._kept.listed())
+        return Reply(None, in_parts(listed))
+
+    async def _remove(self, request: Request) -> Reply:
+        await self._kept.remove(str(request.body))
+        return Reply()
+
+    async def _fetched(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
+        link = await self._reach(source.node_id)
+        async with link.stream(backups.MAKE, codec.unstructure(source)) as chunks:
+            async for chunk in chunks:
+                yield whole_of(chunk)
+
+    async def _made(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
+        deletion = self._data.next_deletion(source.volume)
+        async with self._making.setdefault(source.volume, asyncio.Lock()):
+            if source.before:
+                await self._run_before(source)
+            packer = Packer(Note(volume=source.volume, created_at_ms=time.time_ns() // 1_000_000))
+            async with self._data.reading(source.volume) as pieces:
+                yield packer.head
+                async for piece in pieces:
+                    if packed := await asyncio.to_thread(packer.pack, piece):
+                        yield packed
+            if deletion.is_set():
+                raise Unavailable(f"{source.volume} was moved or restored while it was read")
+            yield packer.tail()
+
+    async def _run_before(self, source: BackupSource) -> None:
+        what, errors = "the command before the backup", b""
+        if source.task_id is None or (runtime := self._runtime_of(source.task_id)) is None:
+            raise Unavailable(f"{what} cannot run: its task has ended")
+        request = PipeRequest(kind=PipeKind.RUN, argv=source.before)
+        try:
+            async with asyncio.timeout(source.timeout_s):
+                async with runtime.pipe(source.task_id, request) as pipe:
+                    while (piece := await pipe.read()) is not None:
+                        if piece.stream == "stderr":
+                            errors = (errors + piece.data)[-QUOTED_BYTES:]
+                    code = await pipe.end()
+        except TimeoutError:
+            raise MeshswarmError(f"{what} took more than {source.timeout_s:g} s") from None
+        if code != 0:
+            raise MeshswarmError(f"{what} ended with exit code {code}{_cause(code, errors)}")
+
+
+def _cause(code: int, errors: bytes) -> str:
+    """Return the end of a sentence about a failed command, on one line."""
+    text = "".join(one if one.isprintable() else " " for one in errors.decode(errors="replace"))
+    if text.strip():
+        return f": {' '.join(text.split())}"
+    return ": its program is missing or cannot be run" if code in (126, 127) else ""
+
+
+async def _chunks(pieces: AsyncGenerator[bytes, None]) -> AsyncIterator[Chunk]:
+    async with aclosing(pieces):
+        async for piece in pieces:
+            yield Chunk(None, (piece,))

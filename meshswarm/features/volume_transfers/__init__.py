@@ -1,0 +1,1 @@
+"""Move a volume to another node, or replace its data, while its tasks are stopped."""

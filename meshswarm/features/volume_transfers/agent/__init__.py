@@ -1,0 +1,1 @@
+"""Take this node's steps of volume transfers."""

@@ -1,0 +1,134 @@
+"""Do the work of one phase of a transfer. Each step can be repeated after an interruption.
+
+*Invariant:* a move's target writes to and removes only volumes that this move has created.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.errors import Conflict, NotFound, Unavailable
+from meshswarm.features.volume_transfers.agent.sending import SILENCE_S, Description, verified
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import NodeLink
+from meshswarm.model.volume_transfer import (
+    DESCRIBE,
+    SEND,
+    TransferKind,
+    TransferPhase,
+    VolumeTransfer,
+    staged_name,
+)
+
+Reach = Callable[[NodeId], Awaitable[NodeLink]]
+Require = Callable[[str, int], Awaitable[None]]
+"""Raises if the engine's disk has no room for the named data of this size in bytes."""
+
+MOVE_LABEL = "meshswarm.move"
+
+THROUGH_ENGINE = (
+    "a node cannot reach its engine's folders, and the engine does not copy extended attributes, "
+    "holes in files, or fractions of seconds"
+)
+
+
+class Step:
+    """One attempt at the present phase of `row`."""
+
+    def __init__(
+        self, row: VolumeTransfer, data: VolumeData, reach: Reach, require: Require
+    ) -> None:
+        self._row, self._data, self._reach, self._require = row, data, reach, require
+        self.size_bytes = 0
+        self.warning = ""
+
+    async def take(self) -> None:
+        """Do the work for each volume."""
+        work = self._move if self._row.kind is TransferKind.MOVE else self._restore
+        for name in self._row.names:
+            await work(name)
+        if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
+            await self._check_received()
+
+    async def _move(self, name: str) -> None:
+        match self._row.phase:
+            case TransferPhase.CHECKING:
+                await self._check(name)
+            case TransferPhase.COPYING:
+                await self._receive(name)
+            case TransferPhase.CLEANING:
+                await self._delete(name)
+            case _:
+                await self._discard(name)
+
+    async def _restore(self, name: str) -> None:
+        data, staged = self._data, staged_name(name, self._row.id)
+        match self._row.phase:
+            case TransferPhase.CHECKING:
+                await data.check_plain(staged)
+                if await data.labels(name) is not None:
+                    await data.check_plain(name)
+                    await data.check_unused(name, may_run=True)
+            case TransferPhase.COPYING:
+                await data.replace(name, staged)
+            case _:
+                await data.remove(staged)
+
+    async def _check(self, name: str) -> None:
+        found = await _described(await self._reach(self._row.source), name)
+        if await self._data.labels(name) is not None:
+            raise self._taken(name)
+        self.size_bytes += found.size_bytes or 0
+        await self._require(f"volume {name}", self.size_bytes)
+        if found.size_bytes is None or await self._data.room() is None:
+            self.warning = THROUGH_ENGINE
+
+    async def _receive(self, name: str) -> None:
+        link = await self._reach(self._row.source)
+        found = await _described(link, name)
+        await self._discard(name)
+        await self._data.create(name, {**found.labels, MOVE_LABEL: self._row.id})
+        if not await self._is_ours(name):
+            raise self._taken(name)
+        async with link.stream(SEND, name) as chunks:
+            await self._data.write(name, verified(chunks, self._count))
+
+    async def _check_received(self) -> None:
+        """No container holds the new volumes yet, so `docker volume prune` may have taken one."""
+        for name in self._row.names:
+            if not await self._is_ours(name):
+                raise Unavailable(f"the new copy of {name} was removed on {self._data.node_name}")
+
+    def _count(self, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+
+    async def _discard(self, name: str) -> None:
+        # A cluster that was recovered from an old log may not know that the move was completed.
+        # Then tasks have used this copy, and it may be the only one.
+        if await self._is_ours(name):
+            if await self._data.check_unused(name, may_run=True):
+                raise self._taken(name)
+            await self._delete(name)
+
+    async def _delete(self, name: str) -> None:
+        with suppress(NotFound):
+            await self._data.empty(name)  # an engine on a full disk cannot remove volumes
+        await self._data.remove(name)
+
+    async def _is_ours(self, name: str) -> bool:
+        return (await self._data.labels(name) or {}).get(MOVE_LABEL) == self._row.id
+
+    def _taken(self, name: str) -> Conflict:
+        node = self._data.node_name
+        return Conflict(
+            f"{node} has a volume {name} already",
+            hint=f"if nobody needs its data: `meshswarm volume rm {name} --node {node} --force`, "
+            "or `docker volume rm` there for a volume made by hand",
+        )
+
+
+async def _described(link: NodeLink, name: str) -> Description:
+    reply = await link.call(DESCRIBE, name, timeout_s=SILENCE_S)
+    found: Description = codec.structure(reply.body, Description, lenient=True)
+    return found

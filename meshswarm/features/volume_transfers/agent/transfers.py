@@ -1,0 +1,129 @@
+"""Take this node's steps of volume transfers: claim each in the log, do it, and report.
+
+The agent remembers nothing. After a restart the leader reminds it, and it makes a new attempt.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from attrs import evolve
+
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.errors import Denied, MeshswarmError, Unavailable
+from meshswarm.features.volume_transfers.agent.sending import serve_volumes
+from meshswarm.features.volume_transfers.agent.steps import Reach, Require, Step
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.volume_transfer import WORK, VolumeTransfer
+from meshswarm.store.commands import Command
+from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+
+log = logging.getLogger(__name__)
+
+REPORT_S = 1.0
+"""The time between two reports of progress. Each is an entry of the log."""
+
+LONGEST_PAUSE_S = 60
+"""The pause after a failed attempt doubles up to this time."""
+
+
+class Transfers:
+    """The agent's part in transfers. It makes one attempt at a time for each transfer."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        data: VolumeData,
+        propose: Callable[[Command], Awaitable[None]],
+        reach: Reach,
+        require: Require,
+    ) -> None:
+        self.data = data
+        self._endpoint = endpoint
+        self._propose, self._reach, self._require = propose, reach, require
+        self._rows: dict[str, VolumeTransfer] = {}
+        """The newest known row of each transfer that is being worked on."""
+        self._new: asyncio.Queue[str] = asyncio.Queue()
+        serve_call(endpoint, WORK, self._reminded)
+        serve_volumes(endpoint, data)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    transfer_id = await self._new.get()
+                    group.create_task(self._work(transfer_id), name="volume transfer")
+        finally:
+            self._rows, self._new = {}, asyncio.Queue()
+            self.data.close()
+
+    async def _reminded(self, request: Request) -> Reply:
+        row: VolumeTransfer = codec.structure(request.body, VolumeTransfer, lenient=True)
+        known = self._rows.get(row.id)
+        if known is None:
+            self._new.put_nowait(row.id)
+        if known is None or known.version < row.version:
+            self._rows[row.id] = row
+        return Reply()
+
+    async def _work(self, transfer_id: str) -> None:
+        """Make one attempt, and one more for each later phase that becomes known meanwhile."""
+        phase = None
+        while (row := self._rows[transfer_id]).phase is not phase:
+            phase = row.phase
+            try:
+                await self._attempt(row)
+            except* MeshswarmError as errors:  # the leader reminds us if work is left
+                log.info("transfer=%s: %s", row.id, errors.exceptions[0])
+        del self._rows[transfer_id]
+
+    async def _attempt(self, row: VolumeTransfer) -> None:
+        node_id, attempt = self._endpoint.id, row.attempt + 1
+        await self._propose(
+            ClaimTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
+        )
+        report = ReportTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
+        step = Step(row, self.data, self._reach, self._require)
+        async with asyncio.TaskGroup() as group:
+            progress = group.create_task(self._tell_progress(report, step), name="progress")
+            result = await _result(report, step)
+            progress.cancel()
+        await self._deliver(result)
+        for _ in range(min(2 ** min(attempt, 10), LONGEST_PAUSE_S) if result.obstacle else 0):
+            if self._rows[row.id].phase is row.phase:
+                await asyncio.sleep(1)
+
+    async def _tell_progress(self, report: ReportTransfer, step: Step) -> None:
+        """Report until the cluster refuses a report, which ends the attempt."""
+        while True:
+            await asyncio.sleep(REPORT_S)
+            has_passed = self._rows[report.id].phase is not report.phase
+            if has_passed or step.size_bytes != report.size_bytes:
+                report = evolve(report, size_bytes=step.size_bytes)
+                with suppress(Unavailable):  # the copy goes on during an election
+                    await self._propose(report)
+
+    async def _deliver(self, result: ReportTransfer) -> None:
+        while True:
+            try:
+                return await self._propose(result)
+            except Unavailable:
+                await asyncio.sleep(REPORT_S)
+
+
+async def _result(report: ReportTransfer, step: Step) -> ReportTransfer:
+    try:
+        await step.take()
+    except MeshswarmError as error:
+        log.warning("transfer=%s %s: %s", report.id, report.phase.value, error.message)
+        # A manager that lags behind the log denies the call.
+        if isinstance(error, Unavailable | Denied):
+            return evolve(report, obstacle=error.message)
+        obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
+        return evolve(report, obstacle=obstacle, is_lasting=True)
+    return evolve(report, is_done=True, size_bytes=step.size_bytes, warning=step.warning)

@@ -1,0 +1,52 @@
+"""Tell agents of the work that transfers of volumes have for them, while this manager leads.
+
+A reminder may be late or repeated: the agent claims the work in the log before it begins.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import NodeLink
+from meshswarm.model.volume_transfer import WORK, VolumeTransfer
+from meshswarm.store.lookups.volume_transfers import unfinished
+from meshswarm.store.view import Table
+
+log = logging.getLogger("meshswarm.transfers")
+
+REPEAT_S = 1.0
+ANSWER_S = 3.0
+
+
+class TransferReminders:
+    """A part of each manager."""
+
+    def __init__(self, driver: Driver, reach: Callable[[NodeId], Awaitable[NodeLink]]) -> None:
+        self._driver, self._reach = driver, reach
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        with self._driver.hub.watching(frozenset({Table.VOLUME_TRANSFERS})) as watch:
+            while True:
+                watch.take()
+                rows = unfinished(self._driver.hub.view)
+                async with asyncio.TaskGroup() as group:
+                    for row in rows if self._driver.core.leads else ():
+                        if row.worker and not is_lost(self._driver.hub.view, row.worker):
+                            group.create_task(self._remind(row.worker, row), name="reminder")
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(REPEAT_S if rows else None):
+                        await watch.wait()
+
+    async def _remind(self, node_id: NodeId, row: VolumeTransfer) -> None:
+        try:
+            link = await self._reach(node_id)
+            await link.call(WORK, codec.unstructure(row), timeout_s=ANSWER_S)
+        except MeshswarmError as error:  # the next round tries again
+            log.debug("transfer=%s: %s", row.id, error.message)

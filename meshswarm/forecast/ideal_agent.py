@@ -1,0 +1,188 @@
+"""A node's agent in an ideal world, where agents and managers call each other directly.
+
+Each message takes a short time, and none arrives while the host is cut off. The supervisor and the
+reporter are those of production.
+"""
+
+import random
+from functools import partial
+
+from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.reporter import Reporter
+from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.agent.supervisor import Supervisor
+from meshswarm.agent.task_record import Probed, Records, TaskRecord
+from meshswarm.cluster.change_feed import Watch
+from meshswarm.errors import Unavailable
+from meshswarm.forecast.clock import EventLoop
+from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.ideal import IdealManagers
+from meshswarm.forecast.runtime import SimCalls, SimRuntime, Watcher
+from meshswarm.ids import TaskId
+from meshswarm.model.service import RuntimeKind
+from meshswarm.store.assignments import Assignment, AssignmentChange, Told
+from meshswarm.store.commands import RegisterNode, ReportTasks
+
+UNHEARD_SHARE = 0.1
+"""The share of reports sent without a leader that are committed although the agent gets no
+answer."""
+
+
+class DirectAgent:
+    """One run of an agent."""
+
+    def __init__(
+        self,
+        host: Host,
+        loop: EventLoop,
+        ideal: IdealManagers,
+        watcher: Watcher,
+        delay_ms: tuple[int, int],
+    ) -> None:
+        self._host, self._loop, self._ideal, self._delay_ms = host, loop, ideal, delay_ms
+        self._rng = random.Random(host.rng.getrandbits(64))
+        self._cuts = 0
+        self._watch: Watch | None = None
+        runtimes = {
+            kind: SimRuntime(host, loop, self._rng, watcher, kind=kind) for kind in RuntimeKind
+        }
+        reporter = Reporter(host.id, self._send, self._rng)
+        self._supervisor = Supervisor(
+            runtimes,
+            _Memory(host, loop),
+            reporter.say,
+            _NoFiles(),
+            host.wall_ms,
+            on_record=self._probe,
+            calls=partial(SimCalls, loop),
+        )
+        for part in (self._supervisor.run, reporter.run, self._keep_session):
+            loop.spawn(part())
+
+    def _probe(self, record: TaskRecord) -> None:
+        """Hand health checks over to the simulated runtime."""
+        if record.probed is None and record.runs:
+            self._supervisor.probed(record.task_id, Probed())
+
+    def link_changed(self) -> None:
+        """Note that the host was cut off, or connected again."""
+        if not self._host.is_linked:
+            self._cuts += 1
+            self._ideal.session_lost(self._host.id)
+        if self._watch is not None:
+            self._watch.wake()
+
+    # --- the session --------------------------------------------------------------------------
+
+    async def _keep_session(self) -> None:
+        while True:
+            await self._pause()
+            if self._host.is_linked and self._is_registered():
+                await self._session()
+            else:
+                await self._loop.sleep(self._delay_ms[1])
+
+    def _is_registered(self) -> bool:
+        """Return whether the cluster knows this run of the agent.
+
+        Register it if there is a leader.
+        """
+        row = self._ideal.view.nodes.get(self._host.id)
+        if row is not None and row.incarnation == self._host.incarnation:
+            return True
+        if not self._ideal.has_leader:
+            return False
+        registration = RegisterNode(
+            node_id=self._host.id,
+            name=self._host.id,
+            role=self._host.role,
+            address="",
+            incarnation=self._host.incarnation,
+            labels={},
+            description=self._host.description,
+        )
+        return self._ideal.submit(registration).error is None
+
+    async def _session(self) -> None:
+        """Receive assignments until the host is cut off."""
+        ideal, me = self._ideal, self._host.id
+        ideal.session_opened(me, self._host.incarnation)
+        told, cuts = Told(me), self._cuts
+        with ideal.hub.watching_node(me) as self._watch:
+            view, _ = self._watch.take()
+            change: AssignmentChange | None = told.all(view)
+            while True:
+                if change is not None:
+                    await self._pause()
+                if self._cuts != cuts:
+                    return
+                if change is not None:
+                    self._supervisor.told(change)
+                await self._watch.wait()
+                change = told.next(*self._watch.take())
+
+    async def _send(self, report: ReportTasks) -> None:
+        """Send a report to the leader.
+
+        Raise `Unavailable` if the report did not arrive, or if nobody knows whether it did.
+        """
+        await self._pause()
+        if not self._host.is_linked:
+            raise Unavailable("no manager can be reached")
+        if not self._ideal.has_leader and self._rng.random() < UNHEARD_SHARE:
+            self._ideal.commit(report)
+            raise Unavailable("nobody said whether it was taken")
+        outcome = self._ideal.submit(report)
+        if outcome.error is not None:
+            raise outcome.error
+
+    async def _pause(self) -> None:
+        await self._loop.sleep(self._rng.randint(*self._delay_ms))
+
+
+class _Memory(MemoryFile):
+    """Keeps the agent's tasks on the host object instead of in a file."""
+
+    def __init__(self, host: Host, loop: EventLoop) -> None:
+        self._host, self._loop = host, loop
+
+    def load(self) -> dict[TaskId, TaskRecord]:
+        """Return the tasks as last saved. None of them is confirmed yet."""
+        return {
+            task_id: TaskRecord(
+                task_id=task_id,
+                assignment=assignment,
+                told_at_ms=assignment.task.created_at_ms,
+                status=status,
+            )
+            for task_id, (assignment, status) in self._host.memory.items()
+        }
+
+    def save(self, records: Records) -> None:
+        """Save the tasks that have an assignment, unless the process is dead."""
+        if not self._loop.is_over:
+            self._host.memory = {
+                task_id: (record.assignment, record.status)
+                for task_id, record in sorted(records.items())
+                if record.assignment is not None
+            }
+
+
+class _NoFiles(FileStore):
+    """Takes the place of the store for configs and secrets, which no simulated task reads."""
+
+    def __init__(self) -> None:
+        """Create no directory."""
+
+    async def place(self, assignment: Assignment) -> bool:
+        """Return False: no file has changed."""
+        return False
+
+    def note(self, assignment: Assignment) -> None:
+        """Do nothing."""
+
+    async def drop(self, task_id: TaskId) -> None:
+        """Do nothing."""
+
+    async def sweep(self, keep: object) -> None:
+        """Do nothing."""

@@ -1,0 +1,361 @@
+"""Assemble one node from its parts, and start and stop them together.
+
+Read this module first, as a table of contents. A node claims its data directory, reads the stored
+state, opens its mesh endpoint, runs a manager if that is its role, and runs its agent. All parts
+are in one task group, so a part that fails ends the whole node with an error.
+"""
+
+import asyncio
+import gc
+import logging
+import resource
+import signal
+import sys
+from collections.abc import Callable, Iterator
+
+from meshswarm.agent.agent import Agent
+from meshswarm.api.backend import Backend
+from meshswarm.api.server import HttpServer
+from meshswarm.cluster.clients.needs import NEEDS
+from meshswarm.cluster.journal.check import LIVE
+from meshswarm.cluster.keys import unlocking_clients
+from meshswarm.cluster.keys.data_protection import wrapping_for
+from meshswarm.cluster.keys.locked_manager import LockedManager
+from meshswarm.cluster.manager_node import ManagerNode, Restored
+from meshswarm.cluster.members.outdated_data import Outdated
+from meshswarm.cluster.members.rosters import MANAGERS
+from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.features.alerts.leader.notifier import Notifier
+from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
+from meshswarm.features.autoscale.leader.sources import sources_of
+from meshswarm.features.entry.leader.keeper import CertificateKeeper
+from meshswarm.features.pools.leader.keeper import PoolKeeper
+from meshswarm.features.volume_backups.leader import BackupRunner
+from meshswarm.features.volume_transfers.leader import TransferReminders
+from meshswarm.formats.encryption.key_file import wrapping_key
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.keys import KeyPair, raw
+from meshswarm.mesh.peers import EVERYONE, Peer
+from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import Roster
+from meshswarm.node import systemd
+from meshswarm.node.datadir import DataDir
+from meshswarm.node.leave_request import LeaveRequests
+from meshswarm.node.part_settings import (
+    agent_identity_of,
+    agent_settings_of,
+    cluster_settings_of,
+    identity_of,
+    membership_of,
+    network_settings_of,
+    own_keys,
+)
+from meshswarm.node.role import Again, RoleWatch
+from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import NodeStart, addresses_of, refuse_lost_data, removed_node, start_of
+from meshswarm.settings import Settings
+
+log = logging.getLogger("meshswarm.node")
+
+GC_THRESHOLD = (10_000, 10, 100)
+"""The thresholds of the garbage collector, whose runs stop every thread.
+
+It inspects the young objects after 10,000 new ones, and their survivors after 100,000. Only after
+ten million does it inspect all objects, because that takes long with a large state. Rows contain no
+cycles, so they are freed without it.
+"""
+
+SWITCH_S = 0.0002
+"""The time that a thread may hold the interpreter while another thread waits.
+
+The journal's thread needs the interpreter for moments, several times in each commit. With Python's
+default of 5 ms, a busy event loop would make it wait that long each time.
+"""
+
+ANNOUNCE_S = 2.0
+"""The time that a stopping node waits for the cluster to record that the node will return."""
+
+STOP_TASKS_S = 30.0
+"""How long the tasks of a removed node have to stop."""
+
+OPEN_FILES = 32_768
+"""The number of files that this process may have open, if the host allows it.
+
+Each connection takes two, and a few hundred command lines would use up the usual 1,024.
+"""
+
+HAND_OVER_S = 2.0
+"""The time that a stopping leader waits for a new leader. Then it stops anyway."""
+
+SPARE_S = 5.0
+"""The time that systemd leaves a removed node beyond `STOP_TASKS_S` and `HAND_OVER_S`. If systemd
+killed the node first, tasks would stay behind that nobody stops."""
+
+
+def run(settings: Settings) -> int:
+    """Run the node until SIGTERM or SIGINT, and return the exit code of the process.
+
+    Raises the error that kept the node from starting, or that ended it.
+    """
+    _log_to_stderr(settings)
+    _prepare_process()
+    keys, unlock_key = own_keys(settings), None
+    while True:
+        with DataDir.claim(settings.node.data_dir, settings.cluster.id, settings.me.id) as data_dir:
+            stored = RosterFile(data_dir.path).load()
+            start = start_of(settings, stored)
+            refuse_lost_data(settings, stored)
+            try:
+                again = asyncio.run(_serve(settings, keys, data_dir, start, unlock_key))
+            except ExceptionGroup as errors:
+                cause = _cause(errors)
+                if not isinstance(cause, Outdated):
+                    raise cause from errors
+                log.warning("starting again without the outdated data: %s", cause.message)
+                continue
+        if again is None:
+            return 0
+        unlock_key = again.unlock_key
+        log.info("starting again %s", again.why)
+
+
+def _prepare_process() -> None:
+    """Keep the node running when its terminal closes, and allow many connections."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `runtimes.launch` resets this for tasks
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+async def _serve(
+    settings: Settings,
+    keys: KeyPair,
+    data_dir: DataDir,
+    start: NodeStart,
+    unlock_key: bytes | None,
+) -> Again | None:
+    """Run all parts of the node until it is asked to stop or one of them fails.
+
+    Returns None if it was asked to stop. A manager that is locked runs only its agent until it gets
+    another `unlock_key`. Then it has to start again.
+    """
+    sys.setswitchinterval(SWITCH_S)
+    gc.disable()  # until the stored state is read
+    restored = stored_state(settings, data_dir, start, keys, unlock_key)
+    stop = asyncio.Event()
+    roles = RoleWatch(RosterFile(data_dir.path), addresses_of(settings), start.role, stop)
+    _stop_on_signals(roles)
+    peers = start.peers if restored else (*start.peers, *_admins(data_dir, start))
+    endpoint = _endpoint(settings, keys, data_dir, peers)
+    fenced = _fence_of(endpoint)
+    if restored is None:
+        _stand_in(settings, endpoint, data_dir, start, roles)
+    try:
+        async with endpoint.opened(), asyncio.TaskGroup() as parts:
+            manager = certificates = None
+            if restored is not None:
+                manager = roles.manager = _manager(
+                    settings, endpoint, restored, keys, start, unlock_key
+                )
+                certificates = CertificateKeeper(manager, endpoint)
+            agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
+            autoscaler = manager and _autoscaler(manager, endpoint, agent)
+            running = [
+                parts.create_task(part.run(), name=name)
+                for name, part in (
+                    ("manager", manager),
+                    ("certificates", certificates),
+                    ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
+                    ("backups", manager and BackupRunner(manager, agent.reach)),
+                    ("alerts", manager and Notifier(manager, identity_of(settings).cluster_name)),
+                    ("autoscale", autoscaler),
+                    ("pools", manager and PoolKeeper(manager, settings.cluster.id)),
+                    ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
+                    ("agent", agent),
+                    ("role", roles),
+                    ("leaving", LeaveRequests(data_dir.path, agent.leave)),
+                )
+                if part is not None
+            ]
+            parts.create_task(_stop_when_fenced(fenced), name="fence")
+            _start_collector()
+            systemd.notify("READY=1")
+            log.info("started node=%s id=%s", settings.node.name, settings.me.id)
+            await stop.wait()
+            systemd.notify("STOPPING=1")
+            await _prepare_stop(settings, agent, manager, is_removed=roles.is_removed)
+            for task in running:
+                task.cancel()
+            fenced.cancel()
+    finally:
+        if restored is not None:
+            await restored.journal.close()
+    log.info("stopped node=%s", settings.node.name)
+    if roles.is_removed:
+        raise removed_node(data_dir.path)
+    if manager is not None:
+        unlock_key = manager.protection.unlock_key
+    return roles.again(unlock_key)
+
+
+def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
+    """Return a future for the error with which the cluster shuts this node out."""
+    fenced: asyncio.Future[Conflict] = asyncio.get_running_loop().create_future()
+    endpoint.on_fenced(fenced.set_result)
+    return fenced
+
+
+def _start_collector() -> None:
+    """Turn the garbage collector on. It never checks the present objects, which live as long as the
+    node."""
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLD)
+    gc.enable()
+
+
+def _stop_on_signals(roles: RoleWatch) -> None:
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, roles.stop_for_good)
+
+
+def _endpoint(
+    settings: Settings, keys: KeyPair, data_dir: DataDir, peers: tuple[Peer, ...]
+) -> Endpoint:
+    return Endpoint(
+        keys,
+        name=settings.node.name,
+        incarnation=data_dir.incarnation,
+        listen=settings.mesh.listen if settings.me.address else None,
+        peers=peers,
+        addresses_file=data_dir.path / "addresses",
+    )
+
+
+def _stand_in(
+    settings: Settings, endpoint: Endpoint, data_dir: DataDir, start: NodeStart, roles: RoleWatch
+) -> None:
+    """Answer callers that expect a working manager: this node is a worker, or a locked manager."""
+    if start.role is NodeRole.MANAGER:
+        directory = data_dir.path / LIVE
+        limits = cluster_settings_of(settings)
+        LockedManager(settings.me.name, directory, limits, endpoint, roles.unlocked)
+    else:
+        endpoint.answer_as_worker()
+        roles.worker_endpoint = endpoint
+    endpoint.set_needs(NEEDS)
+    endpoint.on_call(MANAGERS, roles.tell_managers, roles=EVERYONE)
+
+
+def _admins(data_dir: DataDir, start: NodeStart) -> Iterator[Peer]:
+    """Yield the clients that can unlock this manager and are not in its settings file."""
+    known = {peer.id for peer in start.peers} | {peer.name for peer in start.peers}
+    for peer in unlocking_clients.load(data_dir.path / LIVE):
+        if known.isdisjoint((peer.id, peer.name)):
+            yield peer
+
+
+async def _prepare_stop(
+    settings: Settings, agent: Agent, manager: ManagerNode | None, *, is_removed: bool
+) -> None:
+    """Prepare the cluster for the end of this node.
+
+    Announce a restart, or stop the tasks if the node was removed. Then transfer leadership.
+    """
+    if is_removed:
+        systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (STOP_TASKS_S + HAND_OVER_S + SPARE_S))}")
+        await agent.stop_tasks(STOP_TASKS_S)
+    elif settings.liveness.restart_ms:
+        await agent.announce_restart(settings.liveness.restart_ms, ANNOUNCE_S)
+    if manager is not None:
+        await manager.leave_leadership(HAND_OVER_S)
+
+
+async def _stop_when_fenced(fenced: "asyncio.Future[Conflict]") -> None:
+    raise await fenced
+
+
+def stored_state(
+    settings: Settings,
+    data_dir: DataDir,
+    start: NodeStart,
+    keys: KeyPair,
+    unlock_key: bytes | None = None,
+) -> Restored | None:
+    """Return the stored state from which a manager starts; None on a worker, and on a manager that
+    is locked."""
+    if start.role is not NodeRole.MANAGER:
+        return None
+    directory = data_dir.path / LIVE
+    wrapping = wrapping_for(directory, wrapping_key(raw(keys.secret)), unlock_key)
+    if wrapping is None:
+        return None
+    return ManagerNode.recover(
+        directory,
+        identity_of(settings),
+        membership_of(start),
+        cluster_settings_of(settings),
+        wrapping,
+    )
+
+
+def _manager(
+    settings: Settings,
+    endpoint: Endpoint,
+    restored: Restored,
+    keys: KeyPair,
+    start: NodeStart,
+    unlock_key: bytes | None,
+) -> ManagerNode:
+    return ManagerNode(
+        identity_of(settings),
+        membership_of(start),
+        endpoint,
+        restored,
+        cluster_settings_of(settings),
+        keys,
+        unlock_key=unlock_key,
+    )
+
+
+def _agent(
+    settings: Settings,
+    endpoint: Endpoint,
+    data_dir: DataDir,
+    start: NodeStart,
+    keys: KeyPair,
+    on_roster: Callable[[Roster], None],
+) -> Agent:
+    me = settings.me
+    own_first = sorted(start.managers, key=lambda peer: (peer.id != me.id, peer.name))
+    return Agent(
+        endpoint,
+        agent_settings_of(settings),
+        agent_identity_of(settings, start, data_dir.incarnation),
+        own_first,
+        data_dir.path / "agent",
+        on_roster=on_roster,
+        wrapping=wrapping_key(raw(keys.secret)),
+        network=network_settings_of(settings),
+    )
+
+
+def _autoscaler(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> Autoscaler:
+    return Autoscaler(manager, endpoint, sources_of(manager, endpoint, agent.reach))
+
+
+def _log_to_stderr(settings: Settings) -> None:
+    logging.basicConfig(
+        stream=sys.stderr,
+        level=settings.log.level.value.upper(),
+        format="%(asctime)s %(levelname)s %(name)s %(message)s",
+    )
+
+
+def _cause(errors: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first `MeshswarmError` in the group, however deep, or else the group itself."""
+    ours = errors.subgroup(MeshswarmError)
+    found: BaseException = errors if ours is None else ours
+    while ours is not None and isinstance(found, BaseExceptionGroup):
+        found = found.exceptions[0]
+    return found

@@ -1,0 +1,1 @@
+"""Share a process's time between the event loop and long work."""

@@ -1,0 +1,78 @@
+"""Find the node that has a volume's data, and the task in which a backup's command runs."""
+
+from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_backup import BackupSource, BackupSpec
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
+from meshswarm.store.lookups.volumes import places_of, refuse_slot
+from meshswarm.store.view import View
+
+
+def holders(view: View, volume: str) -> list[NodeId]:
+    """Return the nodes that have the volume of a slot; without any, those whose tasks mount it."""
+    held = {places_of(row).get(volume) for row in view.held_volumes.values()}
+    found = sorted(node_id for node_id in held if node_id is not None)
+    return found or [one for one in sorted(view.nodes) if tasks_using(view, one, [volume])]
+
+
+def is_lost(view: View, node_id: NodeId) -> bool:
+    """Return whether the node is down or has left the cluster."""
+    return node_id not in view.nodes or view.nodes[node_id].state is NodeState.DOWN
+
+
+def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId:
+    """Return the named node, or the only one with the volume. Users name one with `option`."""
+    found = [view.find_node(named).id] if named else holders(view, volume)
+    if not found:
+        refuse_slot(view, volume)
+        raise NotFound(
+            f"no task has used a volume {volume}; if that is its name, say its node with {option}",
+            hint="meshswarm volume ls",
+        )
+    if len(found) > 1:
+        names = ", ".join(sorted(name_of(view, one) for one in found))
+        raise Invalid(f"each of {names} has a volume {volume}: choose one with {option}")
+    return found[0]
+
+
+def source_of(view: View, spec: BackupSpec, option: str) -> BackupSource:
+    """Return the request for this backup. Raises `Unavailable` for obstacles that may pass soon."""
+    node_id = node_with(view, spec.volume, spec.node, option)
+    if is_lost(view, node_id):
+        raise Conflict(f"{spec.volume} is on {name_of(view, node_id)}, which is down")
+    if (transfer := transfer_using(view, node_id, spec.volume)) is not None:
+        raise Unavailable(
+            f"{title_of(view, transfer)} is not finished", hint="meshswarm volume moves"
+        )
+    task_id = _task_for(view, node_id, spec) if spec.before else None
+    return BackupSource(node_id=node_id, volume=spec.volume, before=spec.before, task_id=task_id)
+
+
+def keeper_of(view: View, spec: BackupSpec, source: NodeId) -> NodeId:
+    """Return the node that keeps the backups. Raises `Conflict` if it cannot."""
+    if spec.to is None:
+        return source
+    node = view.node_named(spec.to)
+    if node is None or is_lost(view, node.id):
+        state = "is down" if node else "is not a node of the cluster"
+        raise Conflict(f"{spec.to}, which should keep the backup, {state}")
+    return node.id
+
+
+def _task_for(view: View, node_id: NodeId, spec: BackupSpec) -> TaskId:
+    running = {
+        task.service_name: task.id
+        for task in tasks_using(view, node_id, [spec.volume])
+        if task.status.state is TaskState.RUNNING and spec.service in (None, task.service_name)
+    }
+    if not running:
+        of = f" of {spec.service}" if spec.service else ""
+        raise Unavailable(
+            f"the command before the backup cannot run: no task{of} runs with {spec.volume} on "
+            f"{name_of(view, node_id)}"
+        )
+    if len(running) > 1:
+        raise Invalid(f"{', '.join(sorted(running))} use {spec.volume}: choose one with --service")
+    return next(iter(running.values()))

@@ -1,0 +1,63 @@
+"""Find the transfers that concern a volume, and the tasks that a transfer concerns."""
+
+from collections.abc import Collection
+
+from meshswarm.formats.placeholders import partly_filled
+from meshswarm.ids import NodeId
+from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Task
+from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer, staged_name
+from meshswarm.store.lookups.volumes import name_for, slot_of
+from meshswarm.store.view import View
+
+
+def unfinished(view: View) -> list[VolumeTransfer]:
+    """Return the transfers that are not over, by id."""
+    rows = (row for row in view.volume_transfers.values() if not row.phase.is_over)
+    return sorted(rows, key=lambda row: row.id)
+
+
+def transfer_using(view: View, node_id: NodeId, name: str) -> VolumeTransfer | None:
+    """Return the transfer that needs this volume of the node, also as its staging volume."""
+    for row in unfinished(view):
+        if name in row.names and row.locks(node_id):
+            return row
+        if node_id == row.target and any(name == staged_name(one, row.id) for one in row.names):
+            return row
+    return None
+
+
+def mounted_on(view: View, node_id: NodeId, spec: TaskSpec, service: str, slot: str) -> set[str]:
+    """Return the named volumes that a task of the slot mounts if it runs on the node."""
+    values = {".Node.ID": node_id, ".Node.Hostname": name_of(view, node_id)}
+    return {
+        partly_filled(name_for(mount.source, service, slot), values)
+        for mount in spec.mounts
+        if mount.kind is MountKind.VOLUME and mount.source
+    }
+
+
+def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Task]:
+    """Return the node's tasks that mount one of these volumes and have not ended."""
+    return [
+        task
+        for task in view.tasks_on(node_id)
+        if not task.status.state.is_terminal
+        and not mounted_on(
+            view, node_id, view.spec_of(task).task, task.service_name, slot_of(task)
+        ).isdisjoint(names)
+    ]
+
+
+def title_of(view: View, row: VolumeTransfer) -> str:
+    """Return the transfer in words, such as `the move of shop_data from n1 to n2`."""
+    source, target = name_of(view, row.source), name_of(view, row.target)
+    where = f"from {source} to {target}" if row.kind is TransferKind.MOVE else f"on {source}"
+    return f"the {row.kind.value} of {', '.join(row.names)} {where}"
+
+
+def name_of(view: View, node_id: NodeId) -> str:
+    """Return the node's name, or its id if it has left the cluster."""
+    node = view.nodes.get(node_id)
+    return node_id if node is None else node.name

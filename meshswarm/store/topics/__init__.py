@@ -1,0 +1,1 @@
+"""Define the commands of each topic. `store.commands` unites them with the basic ones."""

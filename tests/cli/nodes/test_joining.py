@@ -1,0 +1,87 @@
+"""`meshswarm node join`: what it says when the managers let a host not in."""
+
+import socket
+from contextlib import redirect_stdout
+
+from meshswarm.cli.main import main
+from meshswarm.cli.nodes import new_node
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.errors import Denied, KeyRefused
+from meshswarm.mesh import keys
+from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.joining import JoinAnswer
+from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import KnownManager, Roster
+from meshswarm.node import joining
+
+
+def token_of(name):
+    """A join token of a cluster with this manager."""
+    key = keys.generate().public
+    manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key, address="10.0.0.1:4747")
+    return JoinToken.new([manager]).line()
+
+
+def test_a_removed_host_hears_of_its_old_key(tmp_path, capsys, monkeypatch):
+    def refuse(*_):
+        raise Denied("10.0.0.1:4747 lets no new hosts in") from KeyRefused("no connection")
+
+    monkeypatch.setattr(joining, "ask_to_join", refuse)
+    join = ["node", "join", token_of("n1"), "--address=10.0.0.2"]
+    join += [f"--config={tmp_path}/node.toml"]
+    assert main(join) == 4
+    assert "old key" not in capsys.readouterr().err
+    assert main(join) == 4  # with the key of the first attempt
+    assert "still has its old key" in capsys.readouterr().err
+
+
+def test_an_unknown_runtime_is_refused_before_anything_happens(tmp_path, capsys):
+    place = [f"--config={tmp_path}/new/node.toml", f"--data-dir={tmp_path}/data", "--no-start"]
+    for command in (["cluster", "init"], ["node", "join", token_of("n1")]):
+        assert main([*command, "--address=10.0.0.2", "--runtime=podman", *place]) == 2
+        assert "'podman' is not `docker` or `process`" in capsys.readouterr().err
+    assert not (tmp_path / "new").exists()
+
+
+def test_a_node_without_a_usable_data_directory_leaves_no_files(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    place = [f"--config={tmp_path}/new/node.toml", f"--data-dir={tmp_path}/file/data", "--no-start"]
+    assert main(["cluster", "init", "--address=10.0.0.2", *place]) == 1
+    assert [] == list((tmp_path / "new").iterdir())
+
+    manager = KnownManager(name="n1", public_key=keys.generate().public, address="10.0.0.1:4747")
+    roster = Roster(role=NodeRole.WORKER, managers=(manager,))
+    answer = JoinAnswer(cluster_id="c", cluster_name="shop", roster=roster)
+    monkeypatch.setattr(joining, "ask_to_join", lambda *_: answer)
+    assert main(["node", "join", token_of("n1"), "--address=10.0.0.2", *place]) == 1
+    assert ["node.key"] == [file.name for file in (tmp_path / "new").iterdir()]
+
+
+def test_a_context_that_commands_do_not_find_is_named(tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    init = ["cluster", "init", "--address=10.0.0.2", "--no-start"]
+    for folder, is_found in (("elsewhere", False), ("meshswarm", True)):
+        place = [f"--config={folder}/node.toml", f"--data-dir={folder}/data"]
+        assert main([*init, *place]) == 0
+        told = f"meshswarm context use {tmp_path}/{folder}/client.toml" in capsys.readouterr().err
+        assert told is not is_found
+
+
+def test_a_taken_port_is_noticed_before_anything_happens(tmp_path, capsys):
+    place = [f"--config={tmp_path}/new/node.toml", f"--data-dir={tmp_path}/data"]
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"--address=127.0.0.1:{taken.getsockname()[1]}"
+        assert main(["cluster", "init", address, *place]) == 6
+        assert main(["node", "join", token_of("n1"), address, *place]) == 6
+    assert 2 == capsys.readouterr().err.count("is taken by another process")
+    assert not list(tmp_path.glob("*/node.toml"))
+
+
+def test_the_first_tokens_reach_a_file_before_the_node_runs(tmp_path, monkeypatch):
+    printed, seen = tmp_path / "printed", []
+    monkeypatch.setattr(new_node, "_tell_context", lambda _: seen.append(printed.read_text()))
+    place = [f"--config={tmp_path}/node.toml", f"--data-dir={tmp_path}/data", "--no-start"]
+    with printed.open("w") as file, redirect_stdout(file):
+        assert main(["cluster", "init", "--address=127.0.0.1", *place]) == 0
+    assert [text.count("meshswarm node join msj1-") for text in seen] == [2]

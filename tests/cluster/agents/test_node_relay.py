@@ -1,0 +1,126 @@
+"""Managers pass calls and streams on to agents, for those who may ask."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+from attrs import evolve
+
+from meshswarm import __version__
+from meshswarm.cluster.agents.node_method import NodeMethod
+from meshswarm.cluster.agents.node_relay import NodeRelay
+from meshswarm.errors import Denied, NotFound, Unavailable
+from meshswarm.mesh import keys
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import reach, serve_call, serve_stream
+from meshswarm.mesh.peers import Lane, PeerRole
+from meshswarm.mesh.requests import Chunk, Reply
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.node import NodeDescription
+from meshswarm.node.node_methods import METHODS
+from meshswarm.store.view import View, build_view
+from tests.mesh.meeting import accepted_in_full, peer_of
+from tests.support.builders import node
+
+
+def only_own(_view, call):
+    if call.body != call.peer.name:
+        raise Denied("not yours")
+
+
+@pytest.fixture(autouse=True)
+def methods(monkeypatch):
+    monkeypatch.setitem(METHODS, "echo", NodeMethod(check_worker=only_own))
+    monkeypatch.setitem(METHODS, "for_clients", NodeMethod(need=Need(AccessRole.ADMIN)))
+
+
+async def echo(request):
+    return Reply(request.body, request.payloads)
+
+
+async def count(_request):
+    for number in range(200):
+        yield Chunk(number)
+
+
+@asynccontextmanager
+async def cluster(version=__version__, earlier=()):
+    """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
+
+    `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay.
+    """
+    pairs = {name: keys.generate() for name in ("m1", "m2", "w1", "w2")}
+    roles = {"m": PeerRole.MANAGER, "w": PeerRole.WORKER}
+    peers = {name: peer_of(pair, name, roles[name[0]]) for name, pair in pairs.items()}
+    versions = {"w2": version} | dict.fromkeys(earlier, "0.2.0")
+    nodes = [
+        evolve(node(name), id=peers[name].id, description=NodeDescription(meshswarm_version=one))
+        for name, one in versions.items()
+    ]
+    view = build_view(View(), nodes=nodes)
+    m1, m2, w1, w2 = ends = [
+        Endpoint(pair, name=name, incarnation=1, listen="127.0.0.1:0", peers=[*peers.values()])
+        for name, pair in pairs.items()
+    ]
+    async with AsyncExitStack() as stack:
+        for end in ends:
+            await stack.enter_async_context(end.opened())
+        first = evolve(peers["m1"], address=m1.address)
+        second = evolve(peers["m2"], address=m2.address)
+        for name, manager in (("m1", m1), ("m2", m2)):
+            if name not in earlier:
+                NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
+        serve_call(w2, "echo", echo)
+        serve_stream(w2, "echo", count)
+        w2.link(second).open(*Lane)
+        await accepted_in_full(m2, w2)
+        links = [w1.link(first), w1.link(second)]
+        for link in links:
+            await link.ready(30)
+        yield links, w2.id
+
+
+@pytest.mark.parametrize(("known", "through"), [(2, "m2"), (1, "m1")])
+async def test_a_worker_reaches_another_on_the_shortest_way_that_it_has(known, through):
+    async with cluster() as (managers, other):
+        link = await reach(managers[:known], other)
+        assert link.manager.peer.name == through
+        assert await link.call("echo", "w1", [b"x"], timeout_s=30) == Reply("w1", (b"x",))
+        async with link.stream("echo", "w1") as chunks:
+            assert [chunk.body async for chunk in chunks] == list(range(200))
+
+
+@pytest.mark.parametrize(
+    ("method", "error"), [("echo", Denied), ("for_clients", Denied), ("unknown", NotFound)]
+)
+async def test_the_first_manager_refuses_what_the_caller_may_not_ask(method, error):
+    async with cluster() as (managers, other):
+        link = await reach(managers[:1], other)
+        with pytest.raises(error):
+            await link.call(method, "w9", timeout_s=30)
+
+
+async def test_a_node_of_an_earlier_release_is_named():
+    async with cluster("0.2.0") as (managers, other):
+        with pytest.raises(Unavailable, match=r"w2 still runs meshswarm 0\.2\.0"):
+            await reach(managers, other)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "said"),
+    [
+        (("m2",), "m2, which has the session of w2, still runs meshswarm 0.2.0: upgrade it"),
+        (("m1", "m2"), "m1 still runs an earlier release: upgrade it"),
+    ],
+)
+async def test_a_manager_of_an_earlier_release_is_named(earlier, said):
+    async with cluster(earlier=earlier) as (managers, other):
+        with pytest.raises(Unavailable) as raised:
+            await reach(managers, other)
+        assert raised.value.message == said
+
+
+async def test_a_manager_of_an_earlier_release_is_passed_over():
+    async with cluster(earlier=("m1",)) as (managers, other):
+        assert (await reach(managers, other)).manager.peer.name == "m2"
+        with pytest.raises(NotFound, match="there is no node"):
+            await reach(managers, "unknown")

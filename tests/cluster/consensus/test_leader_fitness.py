@@ -1,0 +1,310 @@
+"""Managers whose disks are sick: they give leadership away, promise nothing, and come back."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cluster.consensus.leader_fitness import LeaderFitness
+from meshswarm.cluster.journal.disk import DiskWatch
+from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.errors import Corrupt, NoRoom, Unavailable
+from meshswarm.ids import NodeId
+from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
+from meshswarm.store.commands import Command, PutService
+from meshswarm.store.outcome import Outcome
+from tests.support.managers import FAST, Manager, Managers, managers, until
+from tests.support.patience import PATIENCE_S
+from tests.support.raft_script import Script
+from tests.support.sick_disks import SickDisk
+
+
+def _put(name: str) -> PutService:
+    """A command that only the journal's own thread writes."""
+    task = TaskSpec(runtime=RuntimeKind.PROCESS, command=("sleep", "9" * 20_000))
+    return PutService(spec=ServiceSpec(name=name, replicas=0, task=task))
+
+
+@asynccontextmanager
+async def _led(
+    tmp_path: Path, settings: ClusterSettings = FAST
+) -> AsyncIterator[tuple[Managers, Manager, list[Manager]]]:
+    async with managers(tmp_path, settings=settings) as cluster:
+        leader = await cluster.leads()
+        await _propose(leader, "before")
+        yield cluster, leader, [member for member in cluster.members if member is not leader]
+
+
+async def _propose(manager: Manager, name: str) -> None:
+    assert manager.seat is not None
+    await manager.seat.proposals.propose(_put(name))
+
+
+def _sick(manager: Manager) -> SickDisk:
+    assert manager.seat is not None
+    return SickDisk(manager.seat._journal)
+
+
+async def _holds(manager: Manager, *names: str) -> bool:
+    assert manager.seat is not None
+    view = await manager.read()
+    return set(names) == set(view.service_ids)
+
+
+def _unfit_because(manager: Manager) -> str | None:
+    assert manager.seat is not None
+    return manager.seat.driver.abdication.unfit_because
+
+
+# --- a disk that hangs ----------------------------------------------------------------------------
+
+
+async def test_a_leader_whose_disk_hangs_is_replaced_and_comes_back(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with _led(tmp_path) as (_, leader, others):
+        disk = _sick(leader)
+        disk.hang()
+        await _propose(leader, "by the others' acknowledgements")
+        await until(lambda: any("Leader" == other.role for other in others))
+        assert "Leader" != leader.role
+        assert "its disk does not answer" == _unfit_because(leader)
+        assert "the disk has been at one write" in caplog.text
+        heir = next(other for other in others if "Leader" == other.role)
+        await _propose(heir, "meanwhile")
+        disk.heal()
+        await until(lambda: _unfit_because(leader) is None and leader.follows)
+        assert await _holds(leader, "before", "by the others' acknowledgements", "meanwhile")
+
+
+async def test_a_follower_whose_disk_hangs_holds_nobody_up(tmp_path: Path) -> None:
+    async with _led(tmp_path) as (cluster, leader, others):
+        disk = _sick(others[0])
+        disk.hang()
+        await _propose(leader, "meanwhile")
+        await until(lambda: _unfit_because(others[0]) is not None)
+        disk.heal()
+        await until(lambda: _unfit_because(others[0]) is None)
+        assert cluster.leader is not None
+        assert await _holds(others[0], "before", "meanwhile")
+
+
+# --- a disk that is full --------------------------------------------------------------------------
+
+
+async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back(tmp_path: Path) -> None:
+    async with _led(tmp_path) as (_, leader, others):
+        disk = _sick(leader)
+        disk.fill()
+        await _propose(leader, "did not fit here")
+        await until(lambda: any("Leader" == other.role for other in others))
+        assert "Leader" != leader.role
+        assert "its disk is full" == _unfit_because(leader)
+        heir = next(other for other in others if "Leader" == other.role)
+        await _propose(heir, "meanwhile")
+        disk.heal()
+        await until(lambda: _unfit_because(leader) is None and leader.follows)
+        assert await _holds(leader, "before", "did not fit here", "meanwhile")
+        assert leader.failure is None
+
+
+async def test_a_follower_whose_disk_is_full_acknowledges_nothing_and_grants_no_vote(
+    tmp_path: Path,
+) -> None:
+    async with _led(tmp_path, evolve(FAST, proposal_timeout_s=1.0)) as (_, leader, others):
+        full, third = others
+        assert leader.seat is not None
+        assert full.seat is not None
+        disk = _sick(full)
+        disk.fill()
+        for number in range(3):
+            await _propose(leader, f"s{number}")
+        await until(lambda: _unfit_because(full) == "its disk is full")
+        status = leader.seat.driver.core.status()
+        lag = next(status.last_index - p.match for p in status.peers if p.id == full.keys.id)
+        assert lag > 0, "what does not fit is not acknowledged"
+        await leader.stop()
+        # A majority is there, but one of the two cannot note whom it votes for.
+        with pytest.raises(Unavailable):
+            await _propose(third, "no quorum")
+        assert "Leader" not in (full.role, third.role)
+        disk.heal()
+        await until(lambda: {full.role, third.role} == {"Leader", "Follower"})
+        await _propose(full, "after")
+        assert await _holds(full, "before", "s0", "s1", "s2", "after")
+        assert full.failure is None
+
+
+async def test_all_disks_full_refuse_writes_and_recover_without_anyones_help(
+    tmp_path: Path,
+) -> None:
+    async with _led(tmp_path, evolve(FAST, proposal_timeout_s=1.0)) as (cluster, leader, _):
+        disks = [_sick(member) for member in cluster.members]
+        for disk in disks:
+            disk.fill()
+        with pytest.raises(Unavailable):
+            await _propose(leader, "who knows")
+        await until(lambda: cluster.leader is None)
+        for disk in disks:
+            disk.heal()
+        members = cluster.members
+        await until(lambda: {"Leader", "Follower"} == {member.role for member in members})
+        await until(lambda: all(member.follows for member in members))
+        await _propose(leader, "after")
+        assert {"before", "after"} <= set(await _view(leader))
+        assert [None] * 3 == [member.failure for member in cluster.members]
+
+
+async def _view(manager: Manager) -> list[str]:
+    assert manager.seat is not None
+    return sorted((await manager.read()).service_ids)
+
+
+async def test_a_leader_short_of_room_hands_over_to_one_that_has_some(tmp_path: Path) -> None:
+    async with _led(tmp_path) as (cluster, leader, others):
+        crowded, roomy = others
+        for member in (leader, crowded):
+            assert member.seat is not None
+            member.seat._journal.disk._ask_free_bytes = lambda _: -1
+        await until(lambda: cluster.leader is roomy)
+        await _propose(leader, "where there is room")
+
+
+async def test_where_no_disk_has_room_the_leader_stays_and_refuses_writes(
+    tmp_path: Path,
+) -> None:
+    async with _led(tmp_path, evolve(FAST, proposal_timeout_s=0.5)) as (cluster, leader, others):
+        del leader, others
+        seats = [member.seat for member in cluster.members if member.seat]
+        for seat in seats:
+            seat._journal.disk._ask_free_bytes = lambda _: -1
+        await until(lambda: not any(seat._heard._with_room for seat in seats))
+        # Before that was known it may have been handed over, and may be under way still.
+        await until(lambda: all(s.driver.core.status().transferee is None for s in seats))
+        told = ""
+        async with asyncio.timeout(PATIENCE_S):
+            while "nearly full" not in told:  # or there is no leader just then: the host is busy
+                with pytest.raises(Unavailable) as refused:
+                    await _propose(await cluster.leads(), "refused")
+                told = refused.value.message
+        for member in cluster.members:
+            with pytest.raises(NoRoom):
+                await _propose(member, "refused by a follower's leader, too")
+        assert re.match(r"manager n[123] takes no writes: its disk is nearly full: ", told)
+        assert f"are free in {tmp_path}/n" in told
+        assert told.endswith(" MiB are needed")
+        assert await _holds(await cluster.leads(), "before")
+
+
+async def test_a_leader_that_cannot_write_tries_on_and_says_so_now_and_then(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with managers(tmp_path, count=1) as cluster:
+        leader = await cluster.leads()
+        assert leader.seat is not None
+        tried = 0
+
+        async def refuse(_: Command) -> Outcome:
+            nonlocal tried
+            tried += 1
+            raise Unavailable("the leader's disk is nearly full: it takes no writes")
+
+        leader.seat.proposals.append_own = refuse  # type: ignore[assignment, method-assign]
+        task = TaskSpec(runtime=RuntimeKind.PROCESS, command=("sleep", "9"))
+        put = PutService(spec=ServiceSpec(name="wanted", replicas=1, task=task))
+        await leader.propose(put)
+        await until(lambda: tried >= 5)
+        assert 1 <= caplog.text.count("was not confirmed") < tried
+
+
+# --- a disk that breaks ---------------------------------------------------------------------------
+
+
+async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Path) -> None:
+    async with _led(tmp_path) as (_, leader, others):
+        victim = others[0]
+        disk = _sick(victim)
+        disk.break_()
+        await _propose(leader, "after")
+        await until(lambda: victim.seat is None)
+        assert 1 == disk.commits_tried
+        failures = victim.failure
+        assert isinstance(failures, ExceptionGroup | Corrupt)
+        assert "Input/output error" in repr(failures)
+        victim.start()
+        await until(lambda: victim.follows)
+        assert await _holds(victim, "before", "after")
+
+
+# --- a loop that was stuck ------------------------------------------------------------------------
+
+
+class _Leading:
+    """A leader of three in memory, and what would tell it that it cannot lead; b has room."""
+
+    def __init__(self, tmp_path: Path, min_free_bytes: int = 0) -> None:
+        self.script = Script()
+        self.run("nodes a b c", "elect a")
+        self.core = self.script._world.nodes[NodeId("a")].running
+        self.disk = DiskWatch(tmp_path, min_free_bytes)
+        self.said: list[str] = []
+        self.abdication = LeaderFitness(
+            self.core,
+            self.disk,
+            ClusterSettings(),
+            lambda peer: peer == NodeId("b"),
+            self.said.append,
+            self.said.append,
+        )
+
+    def run(self, *lines: str) -> None:
+        for line in lines:
+            self.script.run(line)
+
+    @property
+    def leads(self) -> bool:
+        return self.core.status().leader == NodeId("a")
+
+
+@pytest.mark.parametrize(("lag_s", "leads"), [(0.0, True), (1.99, True), (2.0, False)])
+def test_a_loop_stuck_for_two_election_timeouts_leads_no_longer(
+    tmp_path: Path, lag_s: float, leads: bool
+) -> None:
+    leading = _Leading(tmp_path)
+    leading.abdication.look(lag_s)
+    assert leads == leading.leads
+    assert leading.core.status().is_fit, "it may be elected again"
+
+
+def test_a_disk_is_warned_of_before_it_costs_the_leadership(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leading = _Leading(tmp_path)
+    clock = {"now": 100.0}
+    monkeypatch.setattr("meshswarm.cluster.journal.disk.time.monotonic", lambda: clock["now"])
+    with leading.disk.working:
+        for now in (100.4, 100.6, 101.0):
+            clock["now"] = now
+            leading.abdication.look(0.0)
+        assert ["the disk has been at one write for 0.6 s"] == leading.said
+        assert leading.leads
+        clock["now"] = 101.1
+        leading.abdication.look(0.0)
+    assert not leading.leads
+    assert not leading.core.status().is_fit
+    leading.abdication.look(0.0)
+    assert leading.core.status().is_fit
+
+
+def test_a_leader_on_a_full_disk_makes_no_way_for_who_is_recovering(tmp_path: Path) -> None:
+    leading = _Leading(tmp_path, min_free_bytes=1 << 62)
+    leading.run("propose a x", "settle", "crash b", "crash c", "wipe b", "restart b", "run 3")
+    leading.abdication.look(0.0)
+    assert [] == leading.said
+    leading.run("restart c", "run 20")
+    leading.abdication.look(0.0)
+    assert ["the disk is nearly full: handing leadership over to b"] == leading.said

@@ -1,0 +1,96 @@
+"""Two processes of one worker, each with another manager."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.formats import codec
+from meshswarm.mesh import keys
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.requests import Chunk
+from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.store.assignments import SessionHello
+from meshswarm.store.commands import RegisterNode
+from tests.mesh.meeting import eventually
+from tests.support.managers import Manager, managers
+
+PAIR = keys.generate()
+WORKER = Peer(name="w1", role=PeerRole.WORKER, public_key=PAIR.public)
+
+
+@asynccontextmanager
+async def _process(
+    incarnation: int, manager: Manager, told: list[Conflict], known: Manager | None = None
+) -> AsyncIterator[AsyncIterator[Chunk]]:
+    """A process of the worker, which asks this manager for a session; `told` is why it must end.
+
+    It is connected to the manager `known` before.
+    """
+    registration = RegisterNode(
+        node_id=PAIR.id,
+        name="w1",
+        role=NodeRole.WORKER,
+        address="",
+        incarnation=incarnation,
+        labels={},
+        description=NodeDescription(),
+    )
+    hello = codec.unstructure(SessionHello(registration=registration))
+    endpoint = Endpoint(PAIR, name="w1", incarnation=incarnation, peers=[manager.peer])
+    endpoint.on_fenced(told.append)
+    async with endpoint.opened():
+        if known is not None:
+            before = endpoint.link(known.peer)
+            before.open(Lane.CONTROL)
+            await eventually(lambda: before.is_up)
+        link = endpoint.link(manager.peer)
+        async with link.stream(Lane.DATA, "session.open", hello) as chunks:
+            yield chunks
+
+
+async def test_a_copy_of_a_worker_that_lives_is_refused_by_every_manager(tmp_path: Path) -> None:
+    async with managers(tmp_path, clients=(WORKER,)) as cluster:
+        await eventually(lambda: cluster.leader)
+        first, second, _ = cluster.members
+        real, copied, later = list[Conflict](), list[Conflict](), list[Conflict]()
+        async with _process(1, first, real) as session:
+            await anext(session)
+            await eventually(lambda: _server(second) == first.keys.id)
+            async with _process(2, second, copied) as copy:
+                with pytest.raises(Unavailable):
+                    await anext(copy)
+                await eventually(lambda: copied)
+            assert copied[0].message.startswith("node `w1` runs already, elsewhere")
+            seat = first.seat
+            assert seat is not None
+            assert 1 == seat.driver.hub.view.nodes[PAIR.id].incarnation
+        async with _process(3, second, later) as session:
+            await anext(session)
+        assert [] == [*real, *later]
+
+
+async def test_a_worker_that_restarts_is_not_taken_for_its_own_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its earlier manager knows the new process already, and the next one still the old session."""
+    async with managers(tmp_path, clients=(WORKER,)) as cluster:
+        await eventually(lambda: cluster.leader)
+        first, second, _ = cluster.members
+        told = list[Conflict]()
+        async with _process(1, first, told) as session:
+            await anext(session)
+        assert second.seat is not None
+        heard = second.seat.sessions._heard  # the news of the session's end is on its way
+        monkeypatch.setattr(heard, "server_of", lambda _: first.keys.id)
+        async with _process(2, second, told, known=first) as session:
+            await anext(session)
+        assert [] == told
+
+
+def _server(manager: Manager) -> object:
+    assert manager.seat is not None
+    return manager.seat.sessions._heard.server_of(PAIR.id)

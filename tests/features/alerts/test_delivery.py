@@ -1,0 +1,250 @@
+"""Real managers deliver alerts to webhooks on loopback and to commands."""
+
+import asyncio
+import json
+import os
+import shlex
+import socket
+import ssl
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+
+import pytest
+from attrs import evolve
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from meshswarm.cluster.outbound import command
+from meshswarm.cluster.outbound.webhook import post
+from meshswarm.errors import Invalid
+from meshswarm.features.alerts.decide import firing
+from meshswarm.features.alerts.leader import notifier
+from meshswarm.ids import NodeId
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.alert import SEALED_RECEIVER
+from meshswarm.model.alert_target import webhook_of, words_of
+from meshswarm.model.file import Secret
+from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.store.commands import RegisterNode
+from meshswarm.store.topics.nodes import ForgetNode
+from tests.support.alerts import BUSY, OK, webhook
+from tests.support.managers import OPS_PEER, managers, until
+
+WORKER = RegisterNode(
+    node_id=NodeId("idw1"),
+    name="w1",
+    role=NodeRole.WORKER,
+    address="",
+    incarnation=1,
+    labels={},
+    description=NodeDescription(),
+)
+"""It never sends a heartbeat, so the leader declares it down."""
+
+
+@pytest.fixture(autouse=True)
+def hurry(monkeypatch):
+    for name, value in {"LOOK_S": 0.02, "DUE_S": 0.02, "RETRY_MS": 20, "MAX_RETRY_MS": 200}.items():
+        monkeypatch.setattr(notifier, name, value)
+    monkeypatch.setattr(firing, "GATHER_MS", 0)
+    monkeypatch.setattr(firing, "PAUSE_MS", 0)
+
+
+@asynccontextmanager
+async def alerting(tmp_path, count, client=OPS_PEER):
+    """Managers with their notifiers. `kill` ends a manager together with its notifier."""
+    async with managers(tmp_path, count, clients=(client,)) as cluster:
+        await until(lambda: all(one.seat for one in cluster.members))
+        parts = {
+            one: cluster.tasks.create_task(notifier.Notifier(one.seat, "prod").run())
+            for one in cluster.members
+        }
+
+        async def kill(manager):
+            parts[manager].cancel()
+            await manager.stop()
+
+        try:
+            yield cluster, kill
+        finally:
+            for part in parts.values():
+                part.cancel()
+
+
+def view_of(manager):
+    return manager.seat.driver.hub.view
+
+
+async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends(
+    tmp_path, capsys, caplog
+):
+    async with webhook() as hook, alerting(tmp_path, 3) as (cluster, kill):
+        assert 0 == await cluster.command("alert", "add", "chat", "--webhook", hook.url)
+        hook.answer = BUSY
+        await cluster.members[0].propose(WORKER)
+        await until(lambda: len(hook.bodies) >= 3)
+        capsys.readouterr()
+        assert 0 == await cluster.command("alert", "status", "-o", "json")
+        fires, waits = json.loads(printed := capsys.readouterr().out)
+        assert ("node_lost/w1", "firing") == (fires["name"], fires["state"])
+        assert "chat has not got node_lost/w1: the webhook answered 503" in waits["message"]
+
+        hook.answer, before = None, len(hook.bodies)
+        await until(lambda: len(hook.bodies) > before)
+        hook.answer = OK
+        await kill(dead := await cluster.leads())
+        leader = await cluster.leads(not_=dead)
+        await until(lambda: not view_of(leader).notifications)
+        assert len(hook.bodies) > before + 1
+        assert all(hook.bodies[0] == body for body in hook.bodies)
+        assert hook.bodies[0]["text"].startswith("[prod] FIRING: node w1 is lost")
+
+        await leader.propose(ForgetNode(node_id=WORKER.node_id))
+        await until(lambda: hook.bodies[-1]["status"] == "resolved")
+        assert "[prod] RESOLVED: node w1 is no longer lost" == hook.bodies[-1]["text"]
+        assert 2 == len({body["id"] for body in hook.bodies})
+        for asked in (("alert", "ls", "-o", "json"), ("cluster", "log")):
+            assert 0 == await cluster.command(*asked)
+        assert "sesame" not in printed + "".join(capsys.readouterr()) + caplog.text
+        assert b"sesame" not in view_of(leader).alert_receivers["chat"].sealed
+
+
+async def test_receivers_are_added_tested_replaced_and_removed(tmp_path, capsys, monkeypatch):
+    got = tmp_path / "got $HOME; `id`"
+    async with webhook() as hook, alerting(tmp_path, 1) as (cluster, _):
+
+        async def run(*words):
+            return await cluster.command("alert", *words), "".join(capsys.readouterr())
+
+        for effect in ("created", "unchanged"):
+            assert (
+                effect in (await run("add", "ops", "--command", f"tee {shlex.quote(str(got))}"))[1]
+            )
+        assert 0 == (await run("test", "ops"))[0]
+        assert "[prod] TEST: alerts reach the receiver ops" == json.loads(got.read_text())["text"]
+
+        assert "updated" in (await run("add", "ops", "--webhook", hook.url))[1]
+        hook.answer = None
+        monkeypatch.setattr(notifier, "DELIVERY_S", 0.05)
+        code, said = await run("test", "ops")
+        assert (1, True) == (code, "the webhook took longer than 0.05 s" in said)
+
+        row = view_of(cluster.members[0]).alert_receivers["ops"]
+        sealed = {"sealed": row.sealed, "digest": row.digest, "key_id": row.key_id}
+        sealed |= dict.fromkeys(("version", "created_at_ms", "updated_at_ms"), 1)
+        with pytest.raises(Invalid, match="reserved"):
+            cluster.members[0].seat.vault.opened(Secret(name=SEALED_RECEIVER + "ops", **sealed))
+
+        assert 3 == (await run("add", "no name", "--webhook", hook.url))[0]
+        assert 2 == (await run("add", "ops"))[0]
+        assert [0, 5, 5] == [(await run(verb, "ops"))[0] for verb in ("rm", "rm", "test")]
+
+
+async def test_only_admins_manage_receivers_and_everybody_sees_what_fires(tmp_path):
+    deployer = evolve(OPS_PEER, access=Access(role=AccessRole.DEPLOY))
+    async with alerting(tmp_path, 1, deployer) as (cluster, _):
+        asked = ("add ops --command true", "rm ops", "test ops", "ls", "status")
+        assert [4, 4, 4, 4, 0] == [await cluster.command("alert", *a.split()) for a in asked]
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"),
+    [
+        (b"HTTP/1.1 100 Go on\r\n\r\nHTTP/1.1 204 Done\r\n\r\n", ""),
+        (b"HTTP/1.1 404 sesame\r\n\r\nno /sesame", "the webhook answered 404"),
+        (
+            b"HTTP/1.1 307 Moved\r\nLocation: /other\r\n\r\n",
+            "the webhook answered 307, and redirects are not followed",
+        ),
+        (b"", "the webhook did not answer with HTTP"),
+        (b"220 mail\r\n\r\n", "the webhook did not answer with HTTP"),
+        (b"HTTP/1.1 100 Go on\r\n\r\n" * 3_000, "the webhook did not answer with HTTP"),
+    ],
+    ids=range(6),
+)
+async def test_a_webhook_gets_one_request_and_only_its_status_is_kept(answer, error):
+    async with webhook() as hook:
+        hook.answer = answer
+        url = hook.url.replace("//", "//ada:p%40ss@") + "/é?a=%20#part"
+        assert error == await post(webhook_of(url), b"{}")
+        (head,) = hook.heads
+        assert head.startswith("POST /sesame/%C3%A9?a=%20 HTTP/1.1\r\n")
+        assert "Authorization: Basic YWRhOnBAc3M=\r\n" in head
+
+
+async def test_a_webhook_with_tls_needs_a_trusted_certificate(tmp_path, monkeypatch):
+    key, now, pem = Ed25519PrivateKey.generate(), datetime.now(UTC), serialization.Encoding.PEM
+    name, day = x509.Name.from_rfc4514_string("CN=hook"), timedelta(days=1)
+    draft = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+    own = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
+    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    file = tmp_path / "hook.pem"
+    file.write_bytes(draft.add_extension(own, False).sign(key, None).public_bytes(pem) + secret)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(file)
+    async with webhook(tls) as hook:
+        assert "certificate is not trusted" in await post(webhook_of(hook.url), b"1")
+        monkeypatch.setenv("SSL_CERT_FILE", str(file))
+        assert ("", [2]) == (await post(webhook_of(hook.url), b"2"), hook.bodies)
+
+
+async def test_a_closed_port_is_named_without_the_path():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        error = await post(webhook_of(f"http://127.0.0.1:{unused.getsockname()[1]}/sesame"), b"{}")
+    assert "the leader cannot reach the webhook: Connection refused" == error
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["sesame", "file:///sesame", "http:///sesame", "http://a:x/sesame", "http://a/sesame\r\nX: 1"],
+)
+def test_a_wrong_url_is_refused_without_being_repeated(url):
+    with pytest.raises(Invalid) as refusal:
+        webhook_of(url)
+    assert "sesame" not in repr(refusal.value)
+
+
+@pytest.mark.parametrize("text", ["", "a 'b", "./notify", "cat > file", "A=1 notify", "a \udcff"])
+def test_a_command_that_cannot_work_is_refused(text):
+    with pytest.raises(Invalid):
+        words_of(text)
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        (["true"], ""),
+        (["/nowhere"], "the leader cannot start /nowhere: No such file or directory"),
+        (
+            ["sh", "-c", "echo no $0 >&2; exit 3", "sesame"],
+            "the command exited with code 3: no ...",
+        ),
+        (["sh", "-c", "kill $$"], "the command was ended by signal 15"),
+        (["sh", "-c", 'test -z "$NOTIFY_SOCKET"'], ""),
+    ],
+)
+async def test_a_command_says_how_it_failed_without_its_arguments(words, error, monkeypatch):
+    monkeypatch.setenv("NOTIFY_SOCKET", "of the node")
+    assert error == await command.run(words, b"x" * 200_000)
+
+
+async def test_a_command_that_hangs_is_killed_with_its_children(tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+
+    def read():
+        try:
+            return os.read(reader, 9)
+        except BlockingIOError:  # a writer is alive
+            return None
+
+    async with asyncio.TaskGroup() as tasks:
+        words = ["sh", "-c", '(echo here; sleep 600) > "$0" & wait', str(pipe)]
+        running = tasks.create_task(command.run(words, b""))
+        await until(lambda: read() == b"here\n")
+        running.cancel()
+    await until(lambda: read() == b"")
+    os.close(reader)

@@ -1,0 +1,58 @@
+"""Which nodes get, keep and may read an image."""
+
+import pytest
+from attrs import evolve
+from immutables import Map
+
+from meshswarm.cli.images.chain import chain_of
+from meshswarm.errors import Denied, Invalid, Unavailable
+from meshswarm.features.images.leader import check_needs, duties_of, location_of
+from meshswarm.model.image import Image
+from meshswarm.model.node import NodeState
+from tests.support.builders import node, service, task, view
+from tests.support.images import manifest_of
+
+A, B, C, D = map(node, "abcd")
+MANIFEST = manifest_of(b"1")
+DIGEST = MANIFEST.digest
+
+
+def state(*nodes):
+    web = service("web", image_digest=DIGEST)
+    image = Image(digest=DIGEST, manifest=MANIFEST, nodes=(A.id, B.id))
+    return evolve(view(nodes, [web], [task(web, on=D)]), images=Map({DIGEST: image}))
+
+
+def test_a_late_node_joins_the_end_of_the_chain():
+    assert [one.name for one in location_of(state(A, B, C, D), D.id, DIGEST).upstream] == ["b", "a"]
+
+
+def test_a_worker_without_a_task_may_not_have_the_image():
+    check_needs(state(A, B, C, D), D.id, DIGEST)
+    with pytest.raises(Denied):
+        check_needs(state(A, B, C, D), C.id, DIGEST)
+
+
+def test_another_node_keeps_the_layers_of_a_keeper_that_is_down():
+    assert not duties_of(state(A, B, C, D), C.id, ()).pinned
+    without_a = state(evolve(A, state=NodeState.DOWN), B, C, D)
+    assert all(DIGEST in duties_of(without_a, one.id, ()).pinned for one in (A, B, C))
+
+
+def test_a_manager_that_has_not_read_its_log_lets_nothing_be_removed():
+    with pytest.raises(Unavailable):
+        duties_of(view(), A.id, [DIGEST])
+
+
+def test_an_image_for_another_platform_is_refused():
+    with pytest.raises(Invalid, match="app:1 is for linux/s390x, but the nodes are linux/"):
+        chain_of(view([A, B]), "app:1", "linux/s390x", None)
+
+
+def test_a_node_with_a_low_disk_is_left_out():
+    low = evolve(A, description=evolve(A.description, low_disk="its disk is low"))
+    chain, warnings = chain_of(
+        view([low, B, C]), "app", f"linux/{A.description.arch}", [A.id, C.id]
+    )
+    assert [(C.id, True), (B.id, False)] == list(chain.items())
+    assert "a does not get app: its disk is low" in warnings[0]

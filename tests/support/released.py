@@ -1,0 +1,22 @@
+"""The source of earlier releases, from the history of this repository."""
+
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+def released(directory: Path, commit: str) -> Path:
+    """The source of the release, unpacked into this directory."""
+    archive = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", commit, "meshswarm"], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip("the history of this repository is not here: git fetch --unshallow")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as source:
+        source.extractall(directory, filter="data")
+    return directory
