@@ -3,10 +3,10 @@
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 from attrs import evolve
 
@@ -33,27 +33,16 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Probed, TaskRecord
-from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.features.autoscale.agent import LoadServer
-from meshswarm.features.builds.agent.server import BuildServer
-from meshswarm.features.disks.agent.watch import DiskWatch
-from meshswarm.features.entry.agent.feed import EntryFeed
-from meshswarm.features.entry.decide.traffic import ANSWERING
-from meshswarm.features.volume_backups.agent.server import BackupServer
-from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.node_links import NodeLink, serve_call
+from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.assignments import AssignmentChange
-
-if TYPE_CHECKING:
-    from meshswarm.features.images.agent.service import ImageService
 
 log = logging.getLogger(__name__)
 
@@ -65,9 +54,11 @@ RESOLVE_TIMEOUT_S = 1.0
 """How long to wait for a manager's host name. The node's description leaves out names that are not
 resolved by then."""
 
-
 RETRY_LOCK_S = 60.0
 """The time after which the agent tries again to lock its data."""
+
+Work = Callable[[], Coroutine[object, object, None]]
+"""A part of a node that runs until it is cancelled."""
 
 
 class Agent:
@@ -79,6 +70,9 @@ class Agent:
     and the managers, at first and after each change. `wrapping` encrypts the agent's data keys;
     without it, the agent saves its state without encryption. Without `network`, tasks reach only
     those of their own node.
+
+    The features use its public attributes, and add to `parts` and `describers` before it runs
+    (`node.agent_features`).
     """
 
     def __init__(
@@ -98,26 +92,24 @@ class Agent:
         self._lockable: LockableKeys | None = None
         self._is_locked: bool | None = None
         self._has_roster = asyncio.Event()
-        root = FilesRoot(home_of(settings.files_dir), identity.node_id)
+        self.settings, self.identity, self.data_dir = settings, identity, data_dir
+        root = self.files_root = FilesRoot(home_of(settings.files_dir), identity.node_id)
         keys = StateKeys()
         if wrapping is not None:
             keys = self._lockable = LockableKeys(data_dir, wrapping, root)
-        self._space = DiskSpace(settings, identity.name, data_dir)
-        self._disks: DiskWatch | None = None
+        self.space = DiskSpace(settings, identity.name, data_dir)
         if runtimes is None:
             runtimes = make_runtimes(settings, identity, data_dir, root, keys)
-            self._disks = self._disk_watch(endpoint, runtimes, settings, identity)
-        self._runtimes = {runtime.kind: runtime for runtime in runtimes}
-        self._devices, self._forbidden = settings.devices, settings.forbid
-        self._endpoint = endpoint
+        self.runtimes = {runtime.kind: runtime for runtime in runtimes}
+        self.endpoint = endpoint
         self._ways = [peer.address for peer in managers if peer.address is not None]
         memory = MemoryFile(data_dir / "state.cbor", identity.cluster_id, identity.node_id, keys)
         self._contact = ContactFile(data_dir / "contact")
         self._disk = host.calls("agent contact", 1)
         earlier_ms = self._contact.load()
         self._lease = Lease(host.boot_ms() if earlier_ms is None else earlier_ms)
-        self._traffic = self._traffic_of(network, settings, identity, data_dir) if network else None
-        self._session = Session(
+        self.traffic = self._traffic_of(network, settings, identity, data_dir) if network else None
+        self.session = Session(
             endpoint,
             identity,
             settings,
@@ -129,110 +121,60 @@ class Agent:
             boot_ms=host.boot_ms,
             rng=host.rng,
             on_roster=self._take_roster if on_roster or wrapping else None,
-            follow_routes=self._traffic.stream.follow if self._traffic else None,
+            follow_routes=self.traffic.stream.follow if self.traffic else None,
         )
         self._on_roster = on_roster
-        self._reporter = Reporter(identity.node_id, self._session.propose, host.rng)
-        self._prober = ProbeRunner(self._runtimes, self._probed)
-        self._supervisor = Supervisor(
-            self._runtimes,
+        self._reporter = Reporter(identity.node_id, self.session.propose, host.rng)
+        self._prober = ProbeRunner(self.runtimes, self._probed)
+        self.supervisor = Supervisor(
+            self.runtimes,
             memory,
             self._reporter.say,
-            FileStore(root, self._session.fetch, host.calls, identity.name),
+            FileStore(root, self.session.fetch, host.calls, identity.name),
             host.wall_ms,
             alone_ms=lambda: self._lease.alone_ms(host.boot_ms()),
             on_record=self._look,
             calls=host.calls,
-            traffic=self._traffic,
+            traffic=self.traffic,
         )
-        self._serve(endpoint, settings, data_dir)
-        self._images = self._image_service(settings, identity, data_dir)
-        self._volumes = self._transfers(settings, identity, data_dir)
-        self._pipes = PipeServer(endpoint, self._runtime_of)
-        self._entry = self._entry_feed(root)
+        self._serve()
+        self.parts: dict[str, Work] = {
+            "supervisor": self.supervisor.run,
+            "reporter": self._reporter.run,
+            "session": self.session.run,
+            "contact": self._note_contact,
+            "prober": self._prober.run,
+            "lock": self._follow_lock,
+        }
+        """The work that `run` keeps going, by name."""
+        if self.traffic is not None:
+            self.parts["network"] = self.traffic.run
+        self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
+        """Functions that add their facts to each description of the node."""
 
-    def _serve(self, endpoint: Endpoint, settings: AgentSettings, data_dir: Path) -> None:
-        self._serve_registries()
-        BuildServer(settings, data_dir, self._space).serve(endpoint)
-        serve_logs(endpoint, self._runtime_of)
-        serve_stats(endpoint, self._runtimes.values(), data_dir)
-        LoadServer(endpoint, self._runtime_of)
-
-    def _serve_registries(self) -> None:
+    def _serve(self) -> None:
+        serve_logs(self.endpoint, self.runtime_of)
+        serve_stats(self.endpoint, self.runtimes.values(), self.data_dir)
+        self._pipes = PipeServer(self.endpoint, self.runtime_of)
         # Only the real Docker runtime has this part, and importing its class would load the SDK.
-        if registries := getattr(self._runtimes.get(RuntimeKind.DOCKER), "registries", None):
-            registries.serve(self._endpoint, lambda: self._session.link)
-
-    def _image_service(
-        self, settings: AgentSettings, me: AgentIdentity, data_dir: Path
-    ) -> "ImageService | None":
-        pinned = getattr(self._runtimes.get(RuntimeKind.DOCKER), "pinned", None)
-        if pinned is None:
-            return None
-        from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
-        from meshswarm.features.images.agent.cluster_calls import ClusterCalls
-        from meshswarm.features.images.agent.service import ImageService
-
-        engine, cluster = ImageEngine(settings.docker_host), ClusterCalls(self._session, me.node_id)
-        folder, limit_bytes = data_dir / "images", settings.image_cache_bytes
-        service = ImageService(engine, cluster, self._space, me, folder, limit_bytes)
-        service.serve(self._endpoint)
-        pinned.supply = service.supply
-        return service
-
-    def _entry_feed(self, root: FilesRoot) -> EntryFeed:
-        feed = EntryFeed(
-            self._endpoint,
-            lambda: self.manager,
-            self._supervisor.entry_records,
-            self._runtimes,
-            root,
-        )
-        if self._traffic is not None:
-            self._traffic.followers.append(feed.follow)
-            serve_call(self._endpoint, ANSWERING, self._traffic.tell_answering)
-        return feed
-
-    def _disk_watch(
-        self,
-        endpoint: Endpoint,
-        runtimes: Sequence[Runtime],
-        settings: AgentSettings,
-        me: AgentIdentity,
-    ) -> DiskWatch:
-        watch = DiskWatch(self._space, lambda: self.records, lambda: self._session.describe_again())
-        for runtime in runtimes:
-            if runtime.kind is RuntimeKind.DOCKER:
-                watch.serve(endpoint, runtime, settings.docker_host, me)
-        return watch
-
-    def _transfers(self, settings: AgentSettings, me: AgentIdentity, data_dir: Path) -> Transfers:
-        engine = settings.docker_host if RuntimeKind.DOCKER in self._runtimes else None
-        data = VolumeData(engine, me.cluster_id, me.node_id, me.name)
-        BackupServer(self._endpoint, data, self._space, data_dir, self._runtime_of, self.reach)
-        return Transfers(
-            self._endpoint,
-            data,
-            self._session.propose,
-            self._session.reach,
-            lambda what, size: self._space.require(what, engine_bytes=size),
-        )
+        if registries := getattr(self.runtimes.get(RuntimeKind.DOCKER), "registries", None):
+            registries.serve(self.endpoint, lambda: self.session.link)
 
     def _traffic_of(
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
     ) -> Traffic:
         engine = settings.docker_host or os.environ.get("DOCKER_HOST", "")
-        return Traffic(network, me, data_dir, engine, lambda: self._session.describe_again())
+        return Traffic(network, me, data_dir, engine, lambda: self.session.describe_again())
 
     @property
     def records(self) -> Mapping[TaskId, TaskRecord]:
         """Return the record of each task of this node."""
-        return self._supervisor.records
+        return self.supervisor.records
 
     @property
     def manager(self) -> Peer | None:
         """Return the manager that serves this node; None between sessions."""
-        return self._session.manager
+        return self.session.manager
 
     async def run(self) -> None:
         """Work until cancelled. All containers and processes then keep running.
@@ -242,25 +184,10 @@ class Agent:
 
         :raises Conflict: if the cluster refuses this node for good.
         """
-        parts = {
-            "agent supervisor": self._supervisor.run,
-            "agent reporter": self._reporter.run,
-            "agent session": self._session.run,
-            "agent contact": self._note_contact,
-            "agent prober": self._prober.run,
-            "agent lock": self._follow_lock,
-            "agent volumes": self._volumes.run,
-        }
-        if self._images is not None:
-            parts["agent images"] = self._images.run
-        if self._disks is not None:
-            parts["agent disks"] = self._disks.run
-        if self._traffic is not None:
-            parts["agent network"] = self._traffic.run
-            parts["agent entry"] = self._entry.run
         async with asyncio.TaskGroup() as group:
-            for name, work in parts.items():
-                group.create_task(keep_up(name, work, fatal=(Conflict,)), name=name)
+            for name, work in self.parts.items():
+                kept_up = keep_up(f"agent {name}", work, fatal=(Conflict,))
+                group.create_task(kept_up, name=f"agent {name}")
 
     def _take_roster(self, roster: Roster) -> None:
         self._is_locked = roster.is_locked
@@ -286,28 +213,28 @@ class Agent:
         """Ask the cluster, before stopping, to leave this node's tasks alone for `restart_ms`."""
         try:
             async with asyncio.timeout(timeout_s):
-                await self._session.announce_restart(restart_ms)
+                await self.session.announce_restart(restart_ms)
         except (TimeoutError, MeshswarmError) as error:
             log.warning("stopping without an announcement: %s", str(error) or "no answer")
             return
-        if self._supervisor.has_leases:
+        if self.supervisor.has_leases:
             self._save_contact()
         log.info("announced a restart within=%gs", restart_ms / 1_000)
 
     async def reach(self, node_id: NodeId) -> NodeLink:
         """Return the way to a node's agent. Raises `Unavailable`."""
-        return await self._session.reach(node_id)
+        return await self.session.reach(node_id)
 
     async def leave(self) -> None:
         """Take this node out of the cluster. Its tasks move first. Raises the cluster's refusal, or
         `Unavailable` if no manager took the request."""
-        await self._session.leave()
+        await self.session.leave()
 
     async def _note_contact(self) -> None:
         """Keep noting the last contact for the next process, while a task with `stop_after` runs
         here."""
         while True:
-            if self._supervisor.has_leases:
+            if self.supervisor.has_leases:
                 await self._disk.finish(self._save_contact)
             await asyncio.sleep(NOTE_CONTACT_S)
 
@@ -321,35 +248,36 @@ class Agent:
         """Stop and remove all tasks, since this node no longer belongs to the cluster."""
         try:
             async with asyncio.timeout(timeout_s):
-                await self._supervisor.end_all()
+                await self.supervisor.end_all()
         except TimeoutError:
             log.warning("%d tasks do not stop, and are left alone", len(self.records))
-        if self._traffic is not None:
-            await self._traffic.leave()
+        if self.traffic is not None:
+            await self.traffic.leave()
 
     def _look(self, record: TaskRecord) -> None:
         self._prober.look(record)
-        if self._traffic is not None:
-            self._traffic.look(record)
+        if self.traffic is not None:
+            self.traffic.look(record)
 
     def _told(self, change: AssignmentChange) -> None:
-        self._supervisor.told(change)
+        self.supervisor.told(change)
 
     def _probed(self, task_id: TaskId, said: Probed) -> None:
-        self._supervisor.probed(task_id, said)
+        self.supervisor.probed(task_id, said)
 
     async def _describe(self) -> NodeDescription:
-        ways = [await self._endpoint.resolved(way, RESOLVE_TIMEOUT_S) for way in self._ways]
+        ways = [await self.endpoint.resolved(way, RESOLVE_TIMEOUT_S) for way in self._ways]
         found = [way for way in ways if way is not None]
-        facts = await self._host.describe(self._runtimes.values(), self._devices, found)
-        if self._traffic is not None:
-            facts = evolve(facts, wire=await self._traffic.wire(facts.addresses))
-        if self._disks is not None:
-            facts = await self._disks.described(facts)
-        return evolve(facts, forbidden=self._forbidden)
+        facts = await self._host.describe(self.runtimes.values(), self.settings.devices, found)
+        if self.traffic is not None:
+            facts = evolve(facts, wire=await self.traffic.wire(facts.addresses))
+        for described in self.describers:
+            facts = await described(facts)
+        return evolve(facts, forbidden=self.settings.forbid)
 
-    def _runtime_of(self, task_id: TaskId) -> Runtime | None:
-        for runtime in self._runtimes.values():
+    def runtime_of(self, task_id: TaskId) -> Runtime | None:
+        """Return the runtime that has the task; None if no runtime has it."""
+        for runtime in self.runtimes.values():
             if runtime.board.look(task_id) is not None:
                 return runtime
         return None

@@ -40,7 +40,6 @@ from meshswarm.cluster.recovered_data import epoch_of, log_damage, snapshot_view
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.status import manager_status
 from meshswarm.errors import Unavailable
-from meshswarm.features.backup.leader import BackupSource
 from meshswarm.formats import codec
 from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.formats.encryption.key_file import wrapping_key
@@ -105,7 +104,7 @@ class ManagerNode:
         unlock_key: bytes | None = None,
     ) -> None:
         journal, recovered = restored.journal, restored.recovered
-        self._identity = identity
+        self.identity = identity
         self.membership = self._membership = membership
         membership.follow(restored.view.members, recovered.conf, _position(restored.view))
         self._endpoint = endpoint
@@ -178,8 +177,8 @@ class ManagerNode:
         membership, endpoint = self._membership, self._endpoint
         Rosters(membership, endpoint)
         self._joining = Joining(
-            self._identity.cluster_id,
-            self._identity.cluster_name,
+            self.identity.cluster_id,
+            self.identity.cluster_name,
             self.driver,
             self.proposals,
             membership,
@@ -204,20 +203,11 @@ class ManagerNode:
             self._membership.manager,
             self.status,
             self.vault,
-            self._identity.name,
+            self.identity.name,
         )
         self.http_access = HttpAccess(self.driver.hub, self.proposals, self.vault, self._endpoint)
         self.http_tunnels = HttpTunnels(self._endpoint)
-        self._backups = BackupSource(
-            self.driver,
-            self.proposals,
-            self.vault,
-            self._endpoint,
-            self._identity.cluster_id,
-            self._identity.cluster_name,
-            self._identity.name,
-        )
-        self._relay = Relay(
+        self.relay = Relay(
             self.driver, self.sessions, self._heard, self._endpoint, self._membership.manager
         )
 
@@ -244,7 +234,7 @@ class ManagerNode:
 
     def _others(self) -> list[Peer]:
         """Return the other managers."""
-        return [peer for peer in self._membership.managers if peer.id != self._identity.node_id]
+        return [peer for peer in self._membership.managers if peer.id != self.identity.node_id]
 
     def _give_way(self, peer: Peer) -> None:
         """Stop this node, because the cluster was recovered without it."""
@@ -344,7 +334,7 @@ class ManagerNode:
         """
         voters = self.driver.core.status().conf.voters
         others = [peer for peer in self._membership.managers if peer.id in voters]
-        links = [self._endpoint.link(peer) for peer in others if peer.id != self._identity.node_id]
+        links = [self._endpoint.link(peer) for peer in others if peer.id != self.identity.node_id]
         while self.driver.core.leader is None:
             if 2 * (1 + sum(link.is_up for link in links)) > len(voters):
                 self.driver.lost_contact(None)
@@ -354,7 +344,7 @@ class ManagerNode:
     def status(self) -> dict[str, object]:
         """Return this manager's report about itself: see `manager_status`."""
         return manager_status(
-            self._identity.name,
+            self.identity.name,
             self._settings,
             self.driver,
             self.sessions,
@@ -433,7 +423,7 @@ class ManagerNode:
         self._heard.doubt(peer.id, self._awake.now())
 
     def _check_ends(self, peer: Peer, message: Message) -> None:
-        if message.from_ != peer.id or message.to != self._identity.node_id:
+        if message.from_ != peer.id or message.to != self.identity.node_id:
             raise codec.Undecodable(f"{peer.name} sent a message from {message.from_}")
         self._heard.note(peer.id, self._awake.now())
 

@@ -1,8 +1,9 @@
 """Assemble one node from its parts, and start and stop them together.
 
 Read this module first, as a table of contents. A node claims its data directory, reads the stored
-state, opens its mesh endpoint, runs a manager if that is its role, and runs its agent. All parts
-are in one task group, so a part that fails ends the whole node with an error.
+state, opens its mesh endpoint, runs a manager if that is its role, and runs its agent.
+`leader_features` and `agent_features` add the features to them. All parts are in one task group, so
+a part that fails ends the whole node with an error.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 
-from meshswarm.agent.agent import Agent
+from meshswarm.agent.agent import Agent, Work
 from meshswarm.api.backend import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.cluster.clients.needs import NEEDS
@@ -25,13 +26,6 @@ from meshswarm.cluster.manager_node import ManagerNode, Restored
 from meshswarm.cluster.members.outdated_data import Outdated
 from meshswarm.cluster.members.rosters import MANAGERS
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.features.alerts.leader.notifier import Notifier
-from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
-from meshswarm.features.autoscale.leader.sources import sources_of
-from meshswarm.features.entry.leader.keeper import CertificateKeeper
-from meshswarm.features.pools.leader.keeper import PoolKeeper
-from meshswarm.features.volume_backups.leader import BackupRunner
-from meshswarm.features.volume_transfers.leader import TransferReminders
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
@@ -39,7 +33,9 @@ from meshswarm.mesh.peers import EVERYONE, Peer
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node import systemd
+from meshswarm.node.agent_features import add_agent_features
 from meshswarm.node.datadir import DataDir
+from meshswarm.node.leader_features import leader_parts, serve_features
 from meshswarm.node.leave_request import LeaveRequests
 from meshswarm.node.part_settings import (
     agent_identity_of,
@@ -121,7 +117,7 @@ def run(settings: Settings) -> int:
 
 def _prepare_process() -> None:
     """Keep the node running when its terminal closes, and allow many connections."""
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `runtimes.launch` resets this for tasks
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -153,31 +149,17 @@ async def _serve(
         _stand_in(settings, endpoint, data_dir, start, roles)
     try:
         async with endpoint.opened(), asyncio.TaskGroup() as parts:
-            manager = certificates = None
+            manager = None
             if restored is not None:
                 manager = roles.manager = _manager(
                     settings, endpoint, restored, keys, start, unlock_key
                 )
-                certificates = CertificateKeeper(manager, endpoint)
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
-            autoscaler = manager and _autoscaler(manager, endpoint, agent)
-            running = [
-                parts.create_task(part.run(), name=name)
-                for name, part in (
-                    ("manager", manager),
-                    ("certificates", certificates),
-                    ("transfers", manager and TransferReminders(manager.driver, agent.reach)),
-                    ("backups", manager and BackupRunner(manager, agent.reach)),
-                    ("alerts", manager and Notifier(manager, identity_of(settings).cluster_name)),
-                    ("autoscale", autoscaler),
-                    ("pools", manager and PoolKeeper(manager, settings.cluster.id)),
-                    ("http", manager and HttpServer(Backend(settings, manager, endpoint))),
-                    ("agent", agent),
-                    ("role", roles),
-                    ("leaving", LeaveRequests(data_dir.path, agent.leave)),
-                )
-                if part is not None
-            ]
+            works = _manager_parts(settings, manager, endpoint, agent) if manager else {}
+            works["agent"] = agent.run
+            works["role"] = roles.run
+            works["leaving"] = LeaveRequests(data_dir.path, agent.leave).run
+            running = [parts.create_task(work(), name=name) for name, work in works.items()]
             parts.create_task(_stop_when_fenced(fenced), name="fence")
             _start_collector()
             systemd.notify("READY=1")
@@ -328,7 +310,7 @@ def _agent(
 ) -> Agent:
     me = settings.me
     own_first = sorted(start.managers, key=lambda peer: (peer.id != me.id, peer.name))
-    return Agent(
+    agent = Agent(
         endpoint,
         agent_settings_of(settings),
         agent_identity_of(settings, start, data_dir.incarnation),
@@ -338,10 +320,19 @@ def _agent(
         wrapping=wrapping_key(raw(keys.secret)),
         network=network_settings_of(settings),
     )
+    add_agent_features(agent)
+    return agent
 
 
-def _autoscaler(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> Autoscaler:
-    return Autoscaler(manager, endpoint, sources_of(manager, endpoint, agent.reach))
+def _manager_parts(
+    settings: Settings, manager: ManagerNode, endpoint: Endpoint, agent: Agent
+) -> dict[str, Work]:
+    serve_features(manager, endpoint)
+    return {
+        "manager": manager.run,
+        **leader_parts(manager, endpoint, agent),
+        "http": HttpServer(Backend(settings, manager, endpoint)).run,
+    }
 
 
 def _log_to_stderr(settings: Settings) -> None:

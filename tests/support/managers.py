@@ -23,6 +23,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
+from meshswarm.node.leader_features import serve_features
 from meshswarm.store.commands import Command, PutService, encode_command
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import Outcome
@@ -116,6 +117,7 @@ class Manager:
                 self.failure = failure
                 return
             self.seat = ManagerNode(identity, membership, endpoint, restored, settings, self.keys)
+            serve_features(self.seat, endpoint)
             try:
                 await self.seat.run()
             except ExceptionGroup as failure:

@@ -226,7 +226,7 @@ class Process:
             on_roster=on_roster,
             wrapping=host.disk.data_key,
         )
-        supervisor = agent._supervisor
+        supervisor = agent.supervisor
         supervisor._performer = _WatchedPerformer(
             supervisor._performer, partial(self._decides, agent)
         )

@@ -9,7 +9,6 @@ from attrs import frozen
 
 from meshswarm.control.scheduling.loads import Load, load_of
 from meshswarm.control.services.replica_counts import Replicas, replicas_of
-from meshswarm.features.alerts.decide.conditions import last_result
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.alert import Alert
 from meshswarm.model.job import Job, Run
@@ -17,6 +16,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
+from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.view import View
 
 

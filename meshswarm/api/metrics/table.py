@@ -12,7 +12,7 @@ from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
 from meshswarm.api.metrics.metric import Each, Metric, Samples
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.features.alerts.decide.conditions import has_failed, is_failed
+from meshswarm.features.alerts.decide.conditions import is_failed
 from meshswarm.model.alert import Notification
 from meshswarm.model.entry import Certificate
 from meshswarm.model.job import Run, RunPhase
@@ -20,6 +20,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.lookups.jobs import has_failed
 
 
 def _seconds(ms: float | None) -> float | None:

@@ -140,7 +140,7 @@ async def _change(
     from meshswarm.cli.terminal.output import show
     from meshswarm.cli.terminal.rows import effects
     from meshswarm.entry.services import goes_to_zero
-    from meshswarm.features.entry.decide.traffic import unmeasured
+    from meshswarm.entry.traffic import unmeasured
     from meshswarm.model.entry import ENTRY
     from meshswarm.store.commands import PutService
     from meshswarm.store.view import Table

@@ -11,9 +11,9 @@ from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import Routed, Source, route, sources_of
 from meshswarm.entry.rules import is_wildcard
 from meshswarm.entry.services import attached, is_own_proxy, labels_of, lacks_network, served_labels
+from meshswarm.entry.traffic import unmeasured
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.entry.decide.orders import obstacle_to, wanted_names
-from meshswarm.features.entry.decide.traffic import unmeasured
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY, EntryStatus
 from meshswarm.model.service import Service, ServiceSpec

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from meshswarm.cluster.agents.node_method import NodeCall
+from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
@@ -11,7 +11,6 @@ from meshswarm.mesh.node_links import CALL, ON_AGENT, STREAM, WAY
 from meshswarm.mesh.peers import EVERYONE, Lane, Peer
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.node import Node
-from meshswarm.node.node_methods import METHODS
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -33,6 +32,8 @@ class NodeRelay:
         link_to: Callable[[NodeId], Link | None],
         server_of: Callable[[NodeId], Peer | None],
     ) -> None:
+        self.methods: dict[str, NodeMethod] = {}
+        """The methods that are passed on, each with its allowed callers. Others are refused."""
         self._endpoint = endpoint
         self._view = view
         self._link_to = link_to
@@ -62,10 +63,10 @@ class NodeRelay:
                 node = self._node(node_id)
             case _:
                 raise Invalid("a request for an agent has a node, a method and a body")
-        if method not in METHODS:
+        if method not in self.methods:
             raise NotFound(f"agents do not answer `{method:.100}`")
         call = NodeCall(peer=request.peer, node_id=node.id, method=method, body=body)
-        METHODS[method].check(self._view(), call)
+        self.methods[method].check(self._view(), call)
         if (link := self._link_to(node.id)) is not None:
             return link, ON_AGENT + method, body
         if "forwarded" in rest:

@@ -11,7 +11,6 @@ from meshswarm.cluster.agents.node_relay import NodeRelay
 from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
-from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
@@ -53,10 +52,7 @@ class Relay:
         self._endpoint = endpoint
         self._managers = managers
         self._pipes: dict[tuple[NodeId, str], tuple[Link, str]] = {}
-        self._nodes = NodeRelay(
-            endpoint, lambda: driver.hub.view, sessions.link_to, self._server_of
-        )
-        serve_image_directory(endpoint, lambda: driver.hub.view)
+        self.nodes = NodeRelay(endpoint, lambda: driver.hub.view, sessions.link_to, self._server_of)
         endpoint.on_stream("logs", self._logs, roles=USERS)
         endpoint.on_stream("pipe", self._pipe, roles=USERS)
         endpoint.on_call("pipe.input", self._input, roles=USERS)

@@ -8,7 +8,6 @@ time of its next fire.
 from itertools import islice
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.features.alerts.decide.conditions import last_result
 from meshswarm.formats.cron import BadSchedule, fires_after
 from meshswarm.ids import JobId
 from meshswarm.model.job import (
@@ -23,6 +22,7 @@ from meshswarm.model.job import (
 )
 from meshswarm.store.handlers.jobs import MAX_RUNS
 from meshswarm.store.handlers.services import MAX_SERVICES
+from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PlanFire, SetRun
 from meshswarm.store.view import View
 

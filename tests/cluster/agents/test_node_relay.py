@@ -16,7 +16,6 @@ from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.node import NodeDescription
-from meshswarm.node.node_methods import METHODS
 from meshswarm.store.view import View, build_view
 from tests.mesh.meeting import accepted_in_full, peer_of
 from tests.support.builders import node
@@ -27,10 +26,10 @@ def only_own(_view, call):
         raise Denied("not yours")
 
 
-@pytest.fixture(autouse=True)
-def methods(monkeypatch):
-    monkeypatch.setitem(METHODS, "echo", NodeMethod(check_worker=only_own))
-    monkeypatch.setitem(METHODS, "for_clients", NodeMethod(need=Need(AccessRole.ADMIN)))
+METHODS = {
+    "echo": NodeMethod(check_worker=only_own),
+    "for_clients": NodeMethod(need=Need(AccessRole.ADMIN)),
+}
 
 
 async def echo(request):
@@ -68,7 +67,8 @@ async def cluster(version=__version__, earlier=()):
         second = evolve(peers["m2"], address=m2.address)
         for name, manager in (("m1", m1), ("m2", m2)):
             if name not in earlier:
-                NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
+                relay = NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
+                relay.methods.update(METHODS)
         serve_call(w2, "echo", echo)
         serve_stream(w2, "echo", count)
         w2.link(second).open(*Lane)

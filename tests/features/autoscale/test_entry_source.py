@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
+from meshswarm.entry.traffic import NodeCounts
 from meshswarm.errors import Unavailable
 from meshswarm.features.autoscale.leader.entry_source import EntrySource
-from meshswarm.features.entry.decide.traffic import NodeCounts
 from meshswarm.formats import codec
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.autoscale import Autoscale, Metric, Reading, Target

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator, Mapping
 
-from meshswarm.features.alerts.decide.conditions import last_result
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.lookups.volume_backups import holders
 from meshswarm.store.view import View
 

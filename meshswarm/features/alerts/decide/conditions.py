@@ -13,11 +13,12 @@ from meshswarm.control.services.restart import end_of, stays_down
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.disk_use import DISK_LOW
-from meshswarm.model.job import Job, Run, RunPhase, RunReason
+from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.store.lookups.jobs import has_failed, last_result
 from meshswarm.store.view import View
 
 LOOP_FAILURES = 3
@@ -50,23 +51,6 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
             yield _failed_run(name, run)
         elif run.job_id is None and run.phase is not RunPhase.COMPLETE:
             yield from _stored(view, AlertKind.JOB_FAILED, name)
-
-
-def has_failed(run: Run) -> bool:
-    """Return whether the run failed by itself: no user and no later run stopped it."""
-    is_stopped = run.reason in (RunReason.CANCELLED, RunReason.REPLACED)
-    return run.phase is RunPhase.FAILED and not is_stopped
-
-
-def last_result(view: View, job: Job) -> Run | None:
-    """Return the job's latest run that completed or failed by itself; None if that is not kept."""
-    may_be_forgotten = not job.spec.keep_complete and not view.alert_receivers
-    for later, run in enumerate(reversed(view.runs_of(job.id))):
-        if may_be_forgotten and run.number + later != job.runs:
-            return None  # a later run was forgotten, and it may have completed
-        if run.phase is RunPhase.COMPLETE or has_failed(run):
-            return run
-    return None
 
 
 def is_failed(rollout: Rollout) -> bool:

@@ -7,8 +7,8 @@ from collections.abc import Collection
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from meshswarm.entry.traffic import Counts
 from meshswarm.errors import Unavailable
-from meshswarm.features.entry.decide.traffic import Counts
 from meshswarm.ids import ServiceId
 
 _DURATIONS = "traefik_service_request_duration_seconds_"

@@ -13,6 +13,7 @@ from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.probes.verdicts import address_of
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
+from meshswarm.entry.traffic import COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.entry.agent.challenges import LOOPBACK, Challenges, own_address_for
 from meshswarm.features.entry.agent.counters import counts_in, started_at
@@ -21,7 +22,6 @@ from meshswarm.features.entry.agent.keys import Keys
 from meshswarm.features.entry.agent.publisher import Publisher
 from meshswarm.features.entry.agent.traefik_task import TraefikTask
 from meshswarm.features.entry.decide.traefik import PORTS
-from meshswarm.features.entry.decide.traffic import COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.mesh.endpoint import Endpoint

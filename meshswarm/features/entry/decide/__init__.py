@@ -1,1 +1,1 @@
-"""Describe Traefik's service, plan the orders of certificates, and add up traffic. Pure."""
+"""Describe Traefik's service, and plan the orders of certificates. Pure."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from attrs import evolve
 
@@ -10,11 +10,20 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.model.image import repository_of
+from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
-if TYPE_CHECKING:
-    from meshswarm.features.images.agent.supply import Supply
+
+class Supply(Protocol):
+    """Gets images from other nodes. Both methods tell `report` their progress, and return the
+    image's reference and id in this engine, or None if no node has the image."""
+
+    async def pushed(self, spec: TaskSpec, report: Callable[[str], None]) -> tuple[str, str] | None:
+        """Get an image that was pushed to the cluster."""
+
+    async def copied(self, spec: TaskSpec, report: Callable[[str], None]) -> tuple[str, str] | None:
+        """Get a copy of a registry's image."""
 
 
 def with_image(assignment: Assignment, reference: str) -> Assignment:

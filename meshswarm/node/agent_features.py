@@ -1,0 +1,83 @@
+"""Create the features' parts on a node's agent."""
+
+from meshswarm.agent.agent import Agent
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.entry.traffic import ANSWERING
+from meshswarm.features.autoscale.agent import LoadServer
+from meshswarm.features.builds.agent.server import BuildServer
+from meshswarm.features.disks.agent.watch import DiskWatch
+from meshswarm.features.entry.agent.feed import EntryFeed
+from meshswarm.features.volume_backups.agent.server import BackupServer
+from meshswarm.features.volume_transfers.agent.transfers import Transfers
+from meshswarm.mesh.node_links import serve_call
+from meshswarm.model.service import RuntimeKind
+
+
+def add_agent_features(agent: Agent) -> None:
+    """Let the agent answer the features' calls, and run their work beside its own parts."""
+    BuildServer(agent.settings, agent.data_dir, agent.space).serve(agent.endpoint)
+    LoadServer(agent.endpoint, agent.runtime_of)
+    _add_disks(agent)
+    _add_images(agent)
+    _add_volumes(agent)
+    _add_entry(agent)
+
+
+def _add_disks(agent: Agent) -> None:
+    watch = DiskWatch(agent.space, lambda: agent.records, agent.session.describe_again)
+    if (docker := agent.runtimes.get(RuntimeKind.DOCKER)) is not None:
+        watch.serve(agent.endpoint, docker, agent.settings.docker_host, agent.identity)
+    agent.describers.append(watch.described)
+    agent.parts["disks"] = watch.run
+
+
+def _add_images(agent: Agent) -> None:
+    # These imports load Docker's SDK, which a node without an engine does not need.
+    pinned = getattr(agent.runtimes.get(RuntimeKind.DOCKER), "pinned", None)
+    if pinned is None:
+        return
+    from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
+    from meshswarm.features.images.agent.cluster_calls import ClusterCalls
+    from meshswarm.features.images.agent.service import ImageService
+
+    service = ImageService(
+        ImageEngine(agent.settings.docker_host),
+        ClusterCalls(agent.session, agent.identity.node_id),
+        agent.space,
+        agent.identity,
+        agent.data_dir / "images",
+        agent.settings.image_cache_bytes,
+    )
+    service.serve(agent.endpoint)
+    pinned.supply = service.supply
+    agent.parts["images"] = service.run
+
+
+def _add_volumes(agent: Agent) -> None:
+    """Add the backups and the transfers of volumes."""
+    me, space = agent.identity, agent.space
+    engine = agent.settings.docker_host if RuntimeKind.DOCKER in agent.runtimes else None
+    data = VolumeData(engine, me.cluster_id, me.node_id, me.name)
+    BackupServer(agent.endpoint, data, space, agent.data_dir, agent.runtime_of, agent.reach)
+    transfers = Transfers(
+        agent.endpoint,
+        data,
+        agent.session.propose,
+        agent.reach,
+        lambda what, size: space.require(what, engine_bytes=size),
+    )
+    agent.parts["volumes"] = transfers.run
+
+
+def _add_entry(agent: Agent) -> None:
+    feed = EntryFeed(
+        agent.endpoint,
+        lambda: agent.manager,
+        agent.supervisor.entry_records,
+        agent.runtimes,
+        agent.files_root,
+    )
+    if agent.traffic is not None:
+        agent.traffic.followers.append(feed.follow)
+        serve_call(agent.endpoint, ANSWERING, agent.traffic.tell_answering)
+        agent.parts["entry"] = feed.run

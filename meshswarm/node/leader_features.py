@@ -1,0 +1,44 @@
+"""Create the features' parts on a manager. Their work begins when that manager leads."""
+
+from meshswarm.agent.agent import Agent, Work
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.features.alerts.leader.notifier import Notifier
+from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
+from meshswarm.features.autoscale.leader.sources import sources_of
+from meshswarm.features.backup.leader import BackupSource
+from meshswarm.features.entry.leader.keeper import CertificateKeeper
+from meshswarm.features.images.leader import serve_image_directory
+from meshswarm.features.pools.leader.keeper import PoolKeeper
+from meshswarm.features.volume_backups.leader import BackupRunner
+from meshswarm.features.volume_transfers.leader import TransferReminders
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.node.node_methods import METHODS
+
+
+def serve_features(manager: ManagerNode, endpoint: Endpoint) -> None:
+    """Let the manager answer the features' calls, and pass on those that are for agents."""
+    me = manager.identity
+    manager.relay.nodes.methods.update(METHODS)
+    serve_image_directory(endpoint, lambda: manager.driver.hub.view)
+    BackupSource(
+        manager.driver,
+        manager.proposals,
+        manager.vault,
+        endpoint,
+        me.cluster_id,
+        me.cluster_name,
+        me.name,
+    )
+
+
+def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict[str, Work]:
+    """Return the features' work by name. It reaches other nodes through this node's agent."""
+    sources = sources_of(manager, endpoint, agent.reach)
+    return {
+        "certificates": CertificateKeeper(manager, endpoint).run,
+        "transfers": TransferReminders(manager.driver, agent.reach).run,
+        "backups": BackupRunner(manager, agent.reach).run,
+        "alerts": Notifier(manager, manager.identity.cluster_name).run,
+        "autoscale": Autoscaler(manager, endpoint, sources).run,
+        "pools": PoolKeeper(manager, manager.identity.cluster_id).run,
+    }
