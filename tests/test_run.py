@@ -1,9 +1,13 @@
-"""`tools/run.py test --all` repeats a few failed tests alone, and hides no fault."""
+"""`tools/run.py` installs what a job needs, repeats a few failed tests, and hides no fault."""
 
 import os
 import sys
+import tomllib
+from importlib.metadata import requires
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tools import run
 
@@ -66,3 +70,46 @@ def test_the_two_ports_of_the_demo_differ(monkeypatch: pytest.MonkeyPatch) -> No
         monkeypatch.setenv(name, "")
     run.choose_demo_port()
     assert ["8090", "8091"] == [os.environ[name] for name in run.DEMO_PORTS]
+
+
+def pinned_in(file):
+    lines = [line for line in file.read_text().splitlines() if not line.startswith("#")]
+    return {canonicalize_name(Requirement(line).name) for line in lines}
+
+
+def needed_by(*requirements):
+    """Return the names of these packages, and of all packages that they need."""
+    found, waiting = set(), [Requirement(text) for text in requirements]
+    while waiting:
+        name = canonicalize_name(waiting.pop().name)
+        if name not in found:
+            found.add(name)
+            needs = map(Requirement, requires(name) or ())
+            waiting += [one for one in needs if not one.marker or one.marker.evaluate()]
+    return found
+
+
+def test_the_demo_pins_no_tool_and_every_needed_package_is_pinned():
+    project = tomllib.loads((run.ROOT / "pyproject.toml").read_text())["project"]
+    demo = needed_by(*project["dependencies"], "hatchling", "editables")
+    tools = needed_by(*project["optional-dependencies"]["dev"]) - demo
+    assert set() == demo - pinned_in(run.PINS)
+    assert set() == tools - pinned_in(run.DEV_PINS)
+    assert set() == pinned_in(run.PINS) & pinned_in(run.DEV_PINS)
+
+
+def test_the_tools_are_installed_by_the_first_job_that_is_not_the_demo(tmp_path, monkeypatch):
+    installed = []
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(run, "STAMP", tmp_path / "stamp")
+    monkeypatch.setattr(run, "DEV_STAMP", tmp_path / "dev-stamp")
+    monkeypatch.setattr(run, "PYTHON", tmp_path)
+    monkeypatch.setattr(run, "install", lambda *arguments: installed.append(arguments[1]))
+    monkeypatch.setattr(run, "compile_sources", lambda *_: None)
+    monkeypatch.setattr(run.signal, "signal", lambda *_: None)
+    monkeypatch.setattr(run, "demo", lambda _: 0)
+    monkeypatch.setattr(run, "JOBS", {"demo": run.demo, "check": lambda _: 0})
+    assert 0 == run.main([])
+    assert [str(run.PINS), "--no-build-isolation"] == installed
+    assert [0, 0, 0] == [run.main([job]) for job in ("check", "check", "demo")]
+    assert [str(run.DEV_PINS)] == installed[2:]

@@ -139,6 +139,7 @@ def test_the_tree_does_not_hold(what: str, pattern: str) -> None:
 
 
 def test_pins_name_versions_and_nothing_else() -> None:
-    lines = (ROOT / "tools" / "requirements.txt").read_text().splitlines()
+    files = (ROOT / "tools").glob("*requirements.txt")
+    lines = [line for file in files for line in file.read_text().splitlines()]
     pins = [line for line in lines if not line.startswith("#")]
     assert [] == [line for line in pins if not re.fullmatch(r"[\w.-]+==[\w.]+", line)]

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Every job of this project, on a bare machine with Python 3.11: `python3 tools/run.py [JOB ...]`.
 
-Makes `.venv` with the pinned packages first, once; a stamp of the pins lets the next run skip it.
+Makes `.venv` first, with the pinned packages that the job needs: the demo gets only those of
+meshswarm itself. A stamp of the pins lets the next run skip that.
 Needs nothing but the standard library, and reads on older Pythons far enough to say so.
 """
 
@@ -25,8 +26,10 @@ ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
 PINS = ROOT / "tools" / "requirements.txt"
+DEV_PINS = ROOT / "tools" / "dev-requirements.txt"
 FUZZ_PINS = ROOT / "tools" / "fuzz-requirements.txt"
 STAMP = VENV / "meshswarm-stamp"
+DEV_STAMP = VENV / "meshswarm-dev-stamp"
 OLDEST_PYTHON = (3, 11)
 DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
 
@@ -80,7 +83,11 @@ def main(arguments: Sequence[str]) -> int:
         return 0 if name in ("-h", "--help", "help") else complain(f"no job `{name}`")
     os.chdir(ROOT)
     prepare()
-    compile_sources()
+    if job is demo:
+        compile_sources("meshswarm")
+    else:
+        add_dev_packages()
+        compile_sources("meshswarm", "tools", "tests")
     signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for the job; wait for its end
     code = job(rest)
     print("\n".join(FAILED), end="\n" if FAILED else "", file=sys.stderr, flush=True)
@@ -343,11 +350,11 @@ def complain(message: str, hint: str = "") -> int:
 
 
 def prepare() -> None:
-    """`.venv` with the pinned packages and this tree; nothing to do if the stamp fits."""
+    """Make `.venv` with this tree and the packages that it runs on, unless the stamp fits."""
     if sys.version_info < OLDEST_PYTHON:
         present, wanted = (".".join(map(str, v)) for v in (sys.version_info[:2], OLDEST_PYTHON))
         sys.exit(complain(f"this is Python {present}", f"run it with Python {wanted} or newer"))
-    stamp = hashlib.sha256(PINS.read_bytes() + (ROOT / "pyproject.toml").read_bytes()).hexdigest()
+    stamp = stamp_of(PINS, ROOT / "pyproject.toml")
     if PYTHON.exists() and STAMP.exists() and STAMP.read_text() == stamp:
         return
     print("run: preparing .venv (once; a minute on a slow line)", file=sys.stderr, flush=True)
@@ -358,10 +365,25 @@ def prepare() -> None:
     STAMP.write_text(stamp)
 
 
-def compile_sources() -> None:
+def add_dev_packages() -> None:
+    """Install the packages for tests, checks and benchmarks, unless their stamp fits."""
+    stamp = stamp_of(PINS, DEV_PINS)
+    if DEV_STAMP.exists() and DEV_STAMP.read_text() == stamp:
+        return
+    print("run: adding the tools for tests and checks to .venv (once)", file=sys.stderr, flush=True)
+    install("--requirement", str(DEV_PINS), "--constraint", str(PINS))
+    DEV_STAMP.write_text(stamp)
+
+
+def stamp_of(*files: Path) -> str:
+    """Return a digest of the contents of these files."""
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
+
+
+def compile_sources(*folders: str) -> None:
     """Compile what is new in this tree, as pip does with what it installs: else every process does
     that for itself where Python was told to leave no files behind (PYTHONDONTWRITEBYTECODE)."""
-    command = [str(PYTHON), "-m", "compileall", "-qq", "meshswarm", "tools", "tests"]
+    command = [str(PYTHON), "-m", "compileall", "-qq", *folders]
     subprocess.run(command, check=False)  # what cannot be compiled, the job will tell of
 
 
