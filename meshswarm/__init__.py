@@ -1,6 +1,6 @@
 """meshswarm: a container orchestrator on Raft and an encrypted ZeroMQ mesh.
 
-ARCHITECTURE.md beside this file is the map of the packages, with their invariants.
+ARCHITECTURE.md beside this file is the map of the core, the features and the front ends.
 """
 
 from meshswarm import moved

@@ -1,8 +1,8 @@
 """Run the tasks that the cluster placed on this node, and report their status.
 
-`agent.Agent` is the entry point. `plan` makes all decisions as pure functions, which `sim` runs
-unchanged. `supervisor` carries them out, with one coroutine per task. `runtimes` are what can run a
-task. `session` talks to one manager at a time.
+`agent.Agent` is the entry point. `plan` makes all decisions as pure functions, which the simulator
+runs unchanged. `supervisor` carries them out, with one coroutine per task. `runtimes` run the
+tasks. `session` talks to one manager at a time. `node.agent_features` adds the parts of features.
 
 *Invariants:*
 

@@ -1,12 +1,9 @@
 """Turn Compose text into a `StackSpec`, and report all errors at once with file and line.
 
-Top-down: `load` is the entry point. `project` finds the files. `assembly` makes one tree of them
-(with `expansion`, `merging` and `profiles`). `convert` turns the tree into the model.
-`attributes.table` lists every attribute: those that work, and those that do not, with the reason.
-`value_types`, `ports`, `mounts` and `parse_text` read single values, on top of `cursor` and
-`attributes.attribute`. `yaml_source` and `scalars` turn YAML into nodes that know their lines.
-`interpolate` and `dotenv` handle variables. `diagnostics` collects errors and warnings.
-`project_files` packs the project's files that services mount.
+Top-down: `load` is the entry point. `project` finds the files. `source` makes one tree of them,
+whose nodes know their lines. `attributes.table` lists every attribute: those that work, and those
+that do not, with the reason. `convert` turns the checked tree into the model, and `resolved` into
+the form that `compose config` prints. `diagnostics` collects errors and warnings.
 
 *Invariants:* a value means what it means to the official Compose binary, or it is an error. Nothing
 is dropped silently. For any input, the only exceptions are `Invalid` and `NotFound`.

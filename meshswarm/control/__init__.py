@@ -1,21 +1,22 @@
 """Decide what the leader changes in the cluster.
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
-of a pass: `volumes` (which only records), `node_states`, `lost_tasks`, `misplaced_tasks` and
-`jobs`; then for each service `services` (with `restart`, `rollout` and `rollout_turns`), `schedule`
-(with `filters` and `score`) and `reaper`; at last an explanation for each waiting task.
+of a pass: `volumes` (which only records), `nodes` and `jobs`; then for each service `services`
+(with `rollouts`), `scheduling` and `services.reaper`; at last an explanation for each waiting task.
 
 *Invariants:*
 
 - A pass is a pure function of its arguments.
 - It is level-triggered: it computes what is missing from the view. So a lost wake-up, a pass that
   was cut short or a new leader loses nothing.
-- The controllers work one after the other on a what-if copy of the view, so tasks are created and
-  placed in one batch.
+- The controllers work one after the other on a copy of the view, so tasks are created and placed
+  in one batch.
 - A second pass over the result decides nothing.
 - A slot has at most one live task, or an old and a new one if its service starts first.
 - The cost of a pass follows the size of the change, not of the cluster.
 
-Deliberately absent: clocks, heartbeats and probes (`cluster` passes them in as values), state that
-outlives a pass, and the decisions of agents (`agent.plan`).
+`pass_cache` keeps results for the next pass, to save time. It never changes a decision.
+
+Deliberately absent: clocks, heartbeats and probes (`cluster` passes them in as values), and the
+decisions of agents (`agent.plan`).
 """

@@ -1,5 +1,6 @@
-"""Decide what the HTTP entry serves: labels, rules, the owners of hosts, certificates. Pure.
+"""Derive the HTTP routes of the cluster from the labels of its services. Pure.
 
-`labels` reads one service, and `routing` joins all services. `features.entry.agent` gives the
-result to Traefik, and `features.entry.leader` orders the certificates.
+`labels` reads one service, and `routing` joins all services. `traffic` adds up what the entries
+have counted. This much is in the core, because the store, the network and Compose files must know
+the routes. `features.entry` runs Traefik with them, and orders the certificates.
 """

@@ -4,5 +4,5 @@
 and every field has exactly one writer: users write specs, controllers write desired state and
 placement, agents write observed state.
 
-Deliberately absent: decisions (`control`), I/O, and how values are encoded (`codec`).
+Deliberately absent: decisions (`control`), I/O, and how values are encoded (`formats.codec`).
 """

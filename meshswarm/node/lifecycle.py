@@ -156,9 +156,8 @@ async def _serve(
                 )
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
             works = _manager_parts(settings, manager, endpoint, agent) if manager else {}
-            works["agent"] = agent.run
-            works["role"] = roles.run
-            works["leaving"] = LeaveRequests(data_dir.path, agent.leave).run
+            leaving = LeaveRequests(data_dir.path, agent.leave)
+            works |= {"agent": agent.run, "role": roles.run, "leaving": leaving.run}
             running = [parts.create_task(work(), name=name) for name, work in works.items()]
             parts.create_task(_stop_when_fenced(fenced), name="fence")
             _start_collector()

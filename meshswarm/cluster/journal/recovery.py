@@ -9,7 +9,7 @@ that it no longer knows.
     log-N           segments with identity, heads and entries (`segments`)
     spare-N         reserved space for later segments
     journal.mark    a copy of the newest head (`mark`)
-    snapshot-I-T    the state after entry I of term T (`snapshot_files`); `.part`: being received
+    snapshot-I-T    the state after entry I of term T (`snapshots.files`); `.part`: being received
     log.damaged-N   a folder with a damaged log
     keys            the data keys of all these files (`formats.encryption.key_file`)
 """

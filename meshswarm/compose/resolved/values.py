@@ -1,7 +1,7 @@
 """Resolve single values and mappings, as `docker compose config` prints them.
 
 Each function takes a plain value in any form that Compose accepts, and returns the resolved one.
-`resolved_attributes` says which function an attribute takes.
+`attributes` says which function an attribute takes.
 """
 
 import posixpath

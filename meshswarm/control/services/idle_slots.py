@@ -337,7 +337,7 @@ class ServiceSlots:
         """Return whether the slot only waits for a node.
 
         A slot does not count if a rollout stopped an older task that had a node (see
-        `rollout_turns.is_out_of_reach`).
+        `rollouts.turns.is_out_of_reach`).
         """
         if task.revision == self.revision:
             is_quiet = all(one.node_id is None or one.revision == self.revision for one in tasks)

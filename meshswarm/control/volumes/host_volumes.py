@@ -1,7 +1,7 @@
 """Know the volumes of each host: which ones a task mounts, and which node has the data of a slot.
 
 `note_volumes` records which volumes tasks have used, and the store remembers that until a user
-forgets the volumes. `volume_homes` decides where a slot may start because of them.
+forgets the volumes. `homes` decides where a slot may start because of them.
 """
 
 from meshswarm.control.pass_state import PassState

@@ -1,1 +1,1 @@
-"""Decide which alerts fire. `features.alerts.leader` stores and delivers them."""
+"""Decide which alerts fire. Pure."""

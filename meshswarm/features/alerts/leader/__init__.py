@@ -1,2 +1,1 @@
-"""Store alerts and deliver their notifications. `features.alerts.decide` decides which alerts
-fire."""
+"""Store the alerts that fire, and deliver their notifications."""

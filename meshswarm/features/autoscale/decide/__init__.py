@@ -1,2 +1,1 @@
-"""Decide how many replicas a service needs for its load. `features.autoscale.leader` measures and
-acts."""
+"""Decide how many replicas a service needs for its load. Pure."""

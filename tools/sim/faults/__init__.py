@@ -1,0 +1,1 @@
+"""Cause the faults of a run. `drawing` chooses them, and each other module has one kind."""
