@@ -63,7 +63,7 @@ def test_no_module_belongs_to_no_one() -> None:
     assert [] == [str(path) for path in SOURCES if nobodys & {*path.parent.parts, path.stem}]
 
 
-def test_a_room_says_what_it_is_for_and_nothing_else() -> None:
+def test_a_package_says_what_it_is_for_and_nothing_else() -> None:
     """So that importing `agent.plan` never loads Docker; the top adds its version and old names."""
     wrong = []
     for path in sorted(PACKAGE.rglob("__init__.py")):
@@ -74,7 +74,7 @@ def test_a_room_says_what_it_is_for_and_nothing_else() -> None:
     assert [] == wrong
 
 
-def test_every_room_is_a_package() -> None:
+def test_every_folder_is_a_package() -> None:
     folders = {path.parent for path in PACKAGE.rglob("*.py")}
     missing = [folder for folder in folders if not (folder / "__init__.py").exists()]
     assert [] == sorted(str(folder.relative_to(ROOT)) for folder in missing)
@@ -92,13 +92,13 @@ def test_imports_point_down() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("room", ["raft", "store", "control", "compose", "agent.plan"])
-def test_deciding_loads_nothing_that_acts(room: str) -> None:
+@pytest.mark.parametrize("package", ["raft", "store", "control", "compose", "agent.plan"])
+def test_deciding_loads_nothing_that_acts(package: str) -> None:
     """The linter reads import lines; this sees what really gets loaded."""
-    folder = PACKAGE / room.split(".")[0]
+    folder = PACKAGE / package.split(".")[0]
     modules = (
-        [f"meshswarm.{room}"]
-        if "." in room
+        [f"meshswarm.{package}"]
+        if "." in package
         else [
             ".".join(path.relative_to(ROOT).with_suffix("").parts)
             for path in folder.rglob("[!_]*.py")

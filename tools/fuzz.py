@@ -29,7 +29,7 @@ INPUT_S = 20
 
 def main(arguments: list[str]) -> None:
     """Fuzz the target that the arguments name; ends the process."""
-    parser = argparse.ArgumentParser(prog="python3 tools/run.py fuzz", description=told())
+    parser = argparse.ArgumentParser(prog="python3 tools/run.py fuzz", description=reported())
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument("target", choices=TARGETS)
     parser.add_argument("--seconds", type=int, default=60, help="how long (default: 60)")
@@ -53,7 +53,7 @@ def main(arguments: list[str]) -> None:
     atheris.Fuzz()
 
 
-def told() -> str:
+def reported() -> str:
     """The targets, a line each."""
     first = {name: (target.__doc__ or "").splitlines()[0] for name, target in TARGETS.items()}
     return "\n".join(["targets:", *(f"  {name:<15}{line}" for name, line in first.items())])

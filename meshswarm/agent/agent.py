@@ -115,7 +115,7 @@ class Agent:
             settings,
             managers,
             self._describe,
-            self._told,
+            self._assigned,
             self._lease,
             EpochFile(data_dir / "epoch"),
             boot_ms=host.boot_ms,
@@ -259,8 +259,8 @@ class Agent:
         if self.traffic is not None:
             self.traffic.look(record)
 
-    def _told(self, change: AssignmentChange) -> None:
-        self.supervisor.told(change)
+    def _assigned(self, change: AssignmentChange) -> None:
+        self.supervisor.assign(change)
 
     def _probed(self, task_id: TaskId, said: Probed) -> None:
         self.supervisor.probed(task_id, said)

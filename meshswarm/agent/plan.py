@@ -4,7 +4,7 @@ The agent keeps a `TaskRecord` for each task: what the managers want (`assignmen
 runtime holds (`held`), and what the agent reports (`status`). `next_step` reads a record and
 returns one step. The caller carries it out, notes the result with `after`, and asks again:
 
-- told(records, change) -> records: a manager sent assignments
+- assigned(records, change) -> records: a manager sent assignments
 - seen(record, held) -> record: the runtime holds something else now
 - next_step(record, records, now) -> Step: Place | Prepare | Start | Stop | Remove | Report | Wait |
   Forget
@@ -68,7 +68,7 @@ KILL_AGAIN_MS = 10_000
 # --- new information ------------------------------------------------------------------------------
 
 
-def told(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId, TaskRecord]:
+def assigned(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId, TaskRecord]:
     """Return the records after a manager sent assignments.
 
     If the change is a full set, tasks that it lacks no longer belong to this node.
@@ -77,7 +77,7 @@ def told(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId
 
 
 def changed_by(records: Records, change: AssignmentChange, now_ms: int) -> dict[TaskId, TaskRecord]:
-    """Return only those records of `told` that the change concerns."""
+    """Return only those records of `assigned` that the change concerns."""
     after: dict[TaskId, TaskRecord] = {}
     gone: Iterable[TaskId] = change.removed
     if change.full:
@@ -351,3 +351,6 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
         status=status,
         trouble=evolve(trouble, count=min(trouble.count + 1, 16), retry_at_ms=now_ms + delay_ms),
     )
+
+
+told = assigned  # the name up to release 0.3

@@ -96,7 +96,7 @@ class Session:
         assert managers, "an agent needs a manager to speak to"
         self._endpoint = endpoint
         self._identity = identity
-        self._beat_s = settings.beat_ms / 1_000
+        self._heartbeat_s = settings.beat_ms / 1_000
         self._managers = manager_choice.in_order(managers, identity.node_id)
         self._on_roster = on_roster
         self._follow_routes = follow_routes
@@ -110,7 +110,7 @@ class Session:
         self._sequence = 0
         self._description: NodeDescription | None = None
         self._serving: Link | None = None
-        self._beats = manager_choice.ManagerChoice(beat_s=self._beat_s, answered_s=0.0)
+        self._heartbeats = manager_choice.ManagerChoice(beat_s=self._heartbeat_s, answered_s=0.0)
         self._boot_ms = boot_ms
         self._random = rng or random.Random()
         endpoint.on_notify("session.beat_ack", self._on_ack)
@@ -165,7 +165,7 @@ class Session:
         """
         async with asyncio.TaskGroup() as group:
             self._group = group
-            group.create_task(self._send_beats(), name="session beats")
+            group.create_task(self._send_heartbeats(), name="session heartbeats")
             group.create_task(self._keep_described(), name="session description")
             await self._keep_open()
 
@@ -322,7 +322,7 @@ class Session:
             self._epoch.check(_epoch_in(first), manager.name)
             log.info("session manager=%s open", manager.name)
             self._serving = link
-            self._beats = evolve(self._beats, answered_s=loop.time())
+            self._heartbeats = evolve(self._heartbeats, answered_s=loop.time())
             streams = {
                 "session rosters": self._follow_rosters if self._on_roster else None,
                 "session routes": self._follow_routes,
@@ -345,11 +345,11 @@ class Session:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                async with asyncio.timeout_at(self._beats.dead_s):
+                async with asyncio.timeout_at(self._heartbeats.dead_s):
                     chunk = await anext(chunks)
             except TimeoutError as error:
-                self._beats = self._beats.awake_until(loop.time())
-                if loop.time() >= self._beats.dead_s:
+                self._heartbeats = self._heartbeats.awake_until(loop.time())
+                if loop.time() >= self._heartbeats.dead_s:
                     raise Unavailable(f"{manager.name} does not acknowledge heartbeats") from error
                 continue
             except StopAsyncIteration as error:
@@ -359,24 +359,24 @@ class Session:
     # --- heartbeats
     # ----------------------------------------------------------------------------------
 
-    async def _send_beats(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Send heartbeats. They come from the event loop, so an agent whose loop hangs falls
         silent."""
         while True:
-            self._send_beat()
-            await asyncio.sleep(self._beat_s)
+            self._send_heartbeat()
+            await asyncio.sleep(self._heartbeat_s)
 
-    def _send_beat(self) -> None:
+    def _send_heartbeat(self) -> None:
         if self._serving is not None:
             self._sequence += 1
             self._lease.sent(self._sequence, self._boot_ms())
-            beat = [self._identity.incarnation, self._sequence]
-            self._serving.notify(Lane.CONTROL, "session.beat", beat)
+            heartbeat = [self._identity.incarnation, self._sequence]
+            self._serving.notify(Lane.CONTROL, "session.beat", heartbeat)
 
     def _on_probe(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         """Answer a manager that asks whether this node lives."""
         if self._serving is not None and peer.id == self._serving.peer.id:
-            self._send_beat()
+            self._send_heartbeat()
 
     def _on_ack(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         match body:
@@ -386,7 +386,9 @@ class Session:
                 raise codec.Undecodable(f"not the acknowledgement of a heartbeat: {body!r:.100}")
         if self._serving is not None and peer.id == self._serving.peer.id:
             self._lease.vouched(vouched)
-            self._beats = evolve(self._beats, answered_s=asyncio.get_running_loop().time())
+            self._heartbeats = evolve(
+                self._heartbeats, answered_s=asyncio.get_running_loop().time()
+            )
 
     # --- who we are -------------------------------------------------------------------------------
 

@@ -173,7 +173,7 @@ class Supervisor:
             self._attended.clear()
             self._save(self._records)
 
-    def told(self, change: AssignmentChange) -> None:
+    def assign(self, change: AssignmentChange) -> None:
         """Apply a manager's change; a large one is applied in parts over the next turns of the
         loop.
 
@@ -196,7 +196,7 @@ class Supervisor:
         """Stop and remove all tasks, since none belongs to this node any more. Return once none is
         left."""
         # An index above 0 says that managers have spoken: what a runtime finds later must go, too.
-        self.told(AssignmentChange(full=True, index=max(self._heard, Index(1))))
+        self.assign(AssignmentChange(full=True, index=max(self._heard, Index(1))))
         while (  # noqa: ASYNC110 -- nothing tells when the last one is gone
             self._records or not self._answered.issuperset(self._runtimes)
         ):
@@ -451,6 +451,8 @@ class Supervisor:
             self._memory.save(records)
         except OSError as error:
             log.warning("cannot save my assignments: %s", error)
+
+    told = assign  # the name up to release 0.3
 
 
 def _is_over(record: TaskRecord) -> bool:

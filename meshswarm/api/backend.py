@@ -21,7 +21,7 @@ class Backend:
         self.settings = settings
         self.manager = manager
         self.endpoint = endpoint
-        self.feed = manager.driver.hub
+        self.feed = manager.driver.feed
         """Wakes watchers of the state. Long work awaits `feed.turns.next()` every few ms."""
         self._clients: dict[Peer, Client] = {}
 

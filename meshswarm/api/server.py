@@ -72,18 +72,18 @@ class HttpServer:
 
     async def _listen(self, opened: Opener, setting: str) -> None:
         """Serve one socket. While it cannot be opened, try again, and log each reason once."""
-        told = ""
+        reported = ""
         while True:
             try:
                 with opened() as listener:
                     log.info("serving HTTP %s", setting)
-                    told = ""
+                    reported = ""
                     await sockets.readable(listener)
                     await (await self.connections()).serve(listener)
             except OSError as error:
-                if told != (told := error.strerror or str(error)):
+                if reported != (reported := error.strerror or str(error)):
                     hint = "free it, or change `[http]` in the settings"
-                    log.error("cannot serve HTTP %s: %s; %s", setting, told, hint)
+                    log.error("cannot serve HTTP %s: %s; %s", setting, reported, hint)
             except Exception:  # a manager is worth more than its HTTP server
                 log.exception("the HTTP server failed %s", setting)
             await asyncio.sleep(RETRY_S)

@@ -46,7 +46,7 @@ class TcpPort:
         self._open: list[tuple[socket.socket, str]] = []
         self._handshakes = asyncio.Semaphore(MAX_HANDSHAKES)
         self._handshakes_of = WeakValueDictionary[str, asyncio.Semaphore]()
-        self._told = ""
+        self._reported = ""
 
     async def serve(self, listener: socket.socket) -> None:
         """Accept connections until cancelled."""
@@ -66,9 +66,9 @@ class TcpPort:
         except OSError as error:  # a timeout, a failed handshake, or a caller that went away
             log.debug("no HTTP connection with %s: %r", host, error)
         except MeshswarmError as error:
-            if self._told != error.message:
+            if self._reported != error.message:
                 log.error("cannot serve TLS: %s", error.message)
-            self._told = error.message
+            self._reported = error.message
         finally:
             if not is_served:
                 caller.close()

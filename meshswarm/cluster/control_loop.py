@@ -102,7 +102,7 @@ class ControlLoop:
         while True:
             await self._leads.wait()
             log.info("the control loop starts")
-            with self._driver.hub.watching(DECISIVE) as watch:
+            with self._driver.feed.watching(DECISIVE) as watch:
                 await self._reign(watch)
             log.info("the control loop stops")
             self._kept = Kept()  # the cache would keep old tasks in memory
@@ -138,7 +138,7 @@ class ControlLoop:
         confirmed in time. Without them, the leader would decide the same things again.
         """
         last = self._driver.core.status().last_index
-        while self._leads.is_set() and self._driver.hub.view.index < last:
+        while self._leads.is_set() and self._driver.feed.view.index < last:
             try:
                 async with asyncio.timeout(RETRY_S):
                     await self._driver.applied(last)
@@ -237,7 +237,7 @@ class ControlLoop:
             wait_s = LATE_S
 
     def _is_ahead(self) -> bool:
-        return self._pacing.is_ahead(self._driver.hub.view, self._proposals.log_time_ms())
+        return self._pacing.is_ahead(self._driver.feed.view, self._proposals.log_time_ms())
 
     async def _sleep(self, watch: Watch, pause_s: float) -> None:
         try:

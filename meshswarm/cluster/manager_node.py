@@ -127,14 +127,14 @@ class ManagerNode:
             recovered.snapshot,
             self._heard.has_room,
         )
-        sieve = VersionFilter(lambda: self.driver.hub.view, self._manager_ids)
+        version_filter = VersionFilter(lambda: self.driver.feed.view, self._manager_ids)
         self.proposals = Proposals(
-            self.driver, endpoint, membership.manager, settings, identity.name, sieve
+            self.driver, endpoint, membership.manager, settings, identity.name, version_filter
         )
-        self.vault = SecretEncryption(
+        self.encryption = SecretEncryption(
             keys,
             lambda: membership.managers,
-            lambda: self.driver.hub.view,
+            lambda: self.driver.feed.view,
             self.proposals.read,
             self.proposals.propose,
             lambda: self.driver.core.leader == identity.node_id,
@@ -147,7 +147,7 @@ class ManagerNode:
             self._awake.now,
             lambda: membership.managers,
             settings,
-            self.vault,
+            self.encryption,
             lambda: self._epochs.number,
         )
         self.divergence = Divergence(
@@ -202,10 +202,12 @@ class ManagerNode:
             self._endpoint,
             self._membership.manager,
             self.status,
-            self.vault,
+            self.encryption,
             self.identity.name,
         )
-        self.http_access = HttpAccess(self.driver.hub, self.proposals, self.vault, self._endpoint)
+        self.http_access = HttpAccess(
+            self.driver.feed, self.proposals, self.encryption, self._endpoint
+        )
         self.http_tunnels = HttpTunnels(self._endpoint)
         self.relay = Relay(
             self.driver, self.sessions, self._heard, self._endpoint, self._membership.manager
@@ -245,7 +247,7 @@ class ManagerNode:
 
     async def _follow_members(self) -> None:
         """Let only the present members connect, and connect to new managers."""
-        with self.driver.hub.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
+        with self.driver.feed.watching(frozenset({Table.MEMBERS, Table.JOIN_TOKENS})) as watch:
             while True:
                 pause_s = self._admit_members(watch.take()[0])
                 with suppress(TimeoutError):
@@ -265,7 +267,7 @@ class ManagerNode:
         if self._membership.learn(managers, as_of):
             self._connect_members()
         if self._membership.is_behind:
-            self.driver.hub.wake(Table.MEMBERS)  # `_follow_members` looks until the state is there
+            self.driver.feed.wake(Table.MEMBERS)  # `_follow_members` looks until the state is there
 
     def _connect_members(self) -> None:
         """Let only the members connect, and connect to the managers."""
@@ -315,7 +317,7 @@ class ManagerNode:
                 parts.create_task(self.sessions.run(), name="sessions")
                 parts.create_task(self.divergence.run(), name="divergence")
                 parts.create_task(self._leadership.run(), name="leadership")
-                parts.create_task(self.vault.run(), name="vault")
+                parts.create_task(self.encryption.run(), name="secret encryption")
                 parts.create_task(self._epochs.run(), name="epochs")
                 upgrade = lead_upgrade(self.driver, self.proposals, self._manager_ids)
                 parts.create_task(upgrade, name="upgrade")
@@ -426,6 +428,8 @@ class ManagerNode:
         if message.from_ != peer.id or message.to != self.identity.node_id:
             raise codec.Undecodable(f"{peer.name} sent a message from {message.from_}")
         self._heard.note(peer.id, self._awake.now())
+
+    vault = property(lambda self: self.encryption)  # the name up to release 0.3
 
 
 def _core(

@@ -37,7 +37,7 @@ def manager_status(
         return peer.name if peer else node_id
 
     def known_as(node_id: NodeId) -> str:
-        node = driver.hub.view.nodes.get(node_id)  # the settings may not name a lost manager
+        node = driver.feed.view.nodes.get(node_id)  # the settings may not name a lost manager
         return node.name if node else name_of(node_id)
 
     return {
@@ -54,7 +54,7 @@ def manager_status(
         "heartbeat_ms": settings.heartbeat_ms,
         "election_timeout_ms": settings.election_timeout_ms,
         "liveness": asdict(settings.liveness),
-        "unfit_because": journal.disk.trouble or driver.abdication.unfit_because,
+        "unfit_because": journal.disk.trouble or driver.fitness.unfit_because,
         "recovering": status.recovering,
         "voters": {voter: known_as(voter) for voter in status.conf.voters},
         "differing": {name_of(peer): at for peer, at in sorted(divergence.differing.items())},
@@ -73,7 +73,7 @@ def manager_status(
             if peer.id != status.id
         ],
         "sessions": len(sessions.serving),
-        "brake": tell_mass_outage(driver.hub.view),
+        "brake": tell_mass_outage(driver.feed.view),
         "journal": stats,
         "mesh": dict(endpoint.counters()),
         "clock_ms": clock_ms,

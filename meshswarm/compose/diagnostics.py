@@ -51,10 +51,10 @@ def told_together(file: str, faults: Iterable[Fault]) -> list[str]:
         parts = _PART.findall(fault.path)
         key = "" if fault.path.endswith("]") else "".join(parts[-1:])
         kinds[fault.message, len(parts), key].append(fault)
-    return [_told(file, alike) for alike in kinds.values()]
+    return [_line(file, alike) for alike in kinds.values()]
 
 
-def _told(file: str, alike: Sequence[Fault]) -> str:
+def _line(file: str, alike: Sequence[Fault]) -> str:
     first = alike[0]
     lines = [str(line) for line in dict.fromkeys(fault.line for fault in alike) if line]
     more = f" and {len(lines) - MAX_LINES} more" if len(lines) > MAX_LINES else ""
@@ -137,14 +137,14 @@ class Report:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Return a line for each kind of warning, in the order in which they were reported."""
-        told = tuple(
+        lines = tuple(
             line
             for (_, file), alike in self._warnings.items()
             for line in told_together(file, dict.fromkeys(alike))
         )
-        if len(told) <= MAX_TOLD:
-            return told
-        return (*told[:MAX_TOLD], f"and {len(told) - MAX_TOLD} more warnings")
+        if len(lines) <= MAX_TOLD:
+            return lines
+        return (*lines[:MAX_TOLD], f"and {len(lines) - MAX_TOLD} more warnings")
 
     def raise_faults(self) -> None:
         """Raise `Invalid` if there are errors: a line for each kind, likely causes first."""
@@ -152,15 +152,15 @@ class Report:
         total = sum(len({(one.line, one.message) for one in f}) for f in self._faults.values())
         if not total:
             return
-        told = [
+        lines = [
             line
             for is_cause in (True, False)
             for file, faults in self._faults.items()
             for line in told_together(file, (one for one in faults if one.is_cause is is_cause))
         ]
         count = f"{total} errors" if total > 1 else "an error"
-        more = [f"and {len(told) - MAX_TOLD} more"] if len(told) > MAX_TOLD else []
-        raise Invalid(f"{self.file} has {count}", details=told[:MAX_TOLD] + more)
+        more = [f"and {len(lines) - MAX_TOLD} more"] if len(lines) > MAX_TOLD else []
+        raise Invalid(f"{self.file} has {count}", details=lines[:MAX_TOLD] + more)
 
 
 @frozen

@@ -24,14 +24,14 @@ def stack_name(
             report.fault(0, "", f"`{given:.80}` is not a valid stack name: it {_STACK_NAME_RULE}")
         return given
     for place in reversed([entry for file in files for entry in _names_in(file)]):
-        told = report.at(place.value.origin.file)
+        in_file = report.at(place.value.origin.file)
         node = expanded(place.value, variables)
         if not isinstance(node, yaml_source.Scalar) or not isinstance(node.value, str):
             kind = yaml_source.kind(place.value)
-            told.fault(place.line, "name", f"must be a string, not {kind}; quote it")
+            in_file.fault(place.line, "name", f"must be a string, not {kind}; quote it")
             return "wrong"
         if node.error:
-            told.fault(place.line, "name", node.error)
+            in_file.fault(place.line, "name", node.error)
             return "wrong"
         name = normalised(node.value)
         if name and name != node.value:

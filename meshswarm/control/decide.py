@@ -74,15 +74,15 @@ def decide(
     if kept is not None:
         kept.resting.note_changes(view, dirty)
         kept.loads.note_changes(view, dirty)
-    whatif = PassState(view, now_ms, kept=kept, most=most)
-    decision = _decided(whatif, dirty, liveness, policy)
+    state = PassState(view, now_ms, kept=kept, most=most)
+    decision = _decided(state, dirty, liveness, policy)
     stranded: set[TaskId] = set()
-    while more := whatif.stranded():
+    while more := state.stranded():
         # Decide again and leave these tasks alone; after a second failure, replace none of them.
-        replaceable = set() if stranded else whatif.replaced - more
+        replaceable = set() if stranded else state.replaced - more
         stranded |= more
-        whatif = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable)
-        decision = _decided(whatif, dirty, liveness, policy)
+        state = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable)
+        decision = _decided(state, dirty, liveness, policy)
     if not (stranded and decision.commands):
         return decision
     # Once these commands are carried out, the tasks that stayed may have their turn after all.
@@ -91,74 +91,74 @@ def decide(
 
 
 def _decided(
-    whatif: PassState,
+    state: PassState,
     dirty: frozenset[Key] | None,
     liveness: Liveness,
     policy: LivenessPolicy,
 ) -> Decision:
     """Make one attempt at the pass: run all its steps in order."""
-    view = whatif.before
-    note_volumes(whatif, dirty)
+    view = state.before
+    note_volumes(state, dirty)
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
-    judged = judge(whatif, liveness, policy)
-    give_up_tasks(whatif, dirty, judged.silent_ms, liveness, policy)
-    changed = None if dirty is None else dirty | whatif.changed
-    move_misfits(whatif, changed)
-    drive_transfers(whatif)
-    fire_jobs(whatif)
+    judged = judge(state, liveness, policy)
+    give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
+    changed = None if dirty is None else dirty | state.changed
+    move_misfits(state, changed)
+    drive_transfers(state)
+    fire_jobs(state)
     if changed is not None:
-        changed |= whatif.changed
-    keep_networks(whatif, changed)
-    visited = services_to_visit(whatif.view, changed)
-    _each(_settle, whatif, visited)
-    visited = _settle_by_rank(whatif, visited)
-    revisit_replaced(whatif)
+        changed |= state.changed
+    keep_networks(state, changed)
+    visited = services_to_visit(state.view, changed)
+    _each(_settle, state, visited)
+    visited = _settle_by_rank(state, visited)
+    revisit_replaced(state)
     # The nodes' free resources are final only now.
-    waiting = _services_waiting(whatif.view)
-    _each(explain_waiting, whatif, [service_id for service_id in visited if service_id in waiting])
+    waiting = _services_waiting(state.view)
+    _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
     return Decision(
-        commands=tuple(whatif.commands),
-        cause=_cause(view, whatif),
-        wake_at_ms=whatif.wake_at_ms,
-        revisit=frozenset(whatif.revisit),
+        commands=tuple(state.commands),
+        cause=_cause(view, state),
+        wake_at_ms=state.wake_at_ms,
+        revisit=frozenset(state.revisit),
         suspects=judged.suspects,
-        refused=tuple(whatif.refused),
+        refused=tuple(state.refused),
     )
 
 
 def _each(
-    step: Callable[[PassState, ServiceId], None], whatif: PassState, service_ids: list[ServiceId]
+    step: Callable[[PassState, ServiceId], None], state: PassState, service_ids: list[ServiceId]
 ) -> None:
     """Call `step` for each service. Once the pass is full, leave the rest to the next pass."""
     for service_id in service_ids:
-        if not whatif.is_full:
-            step(whatif, service_id)
-        if whatif.is_full:
-            whatif.look_again(service_id, whatif.now_ms)
+        if not state.is_full:
+            step(state, service_id)
+        if state.is_full:
+            state.look_again(service_id, state.now_ms)
 
 
-def _settle_by_rank(whatif: PassState, visited: list[ServiceId]) -> list[ServiceId]:
+def _settle_by_rank(state: PassState, visited: list[ServiceId]) -> list[ServiceId]:
     """Replace preempted tasks, and retry the services for which they made way.
 
     Repeat until nothing changes. Return all services that were visited.
     """
     while True:
-        before = len(whatif.commands)
-        outranking = _services_promised(whatif.view)
-        displaced, whatif.disturbed = whatif.disturbed, set()
-        _each(_settle, whatif, _in_turn(whatif.view, displaced | outranking))
-        visited = _in_turn(whatif.view, {*visited, *displaced, *outranking})
-        if whatif.is_full or (len(whatif.commands) == before and not displaced):
+        before = len(state.commands)
+        outranking = _services_promised(state.view)
+        displaced, state.disturbed = state.disturbed, set()
+        _each(_settle, state, _in_turn(state.view, displaced | outranking))
+        visited = _in_turn(state.view, {*visited, *displaced, *outranking})
+        if state.is_full or (len(state.commands) == before and not displaced):
             return visited
 
 
-def _settle(whatif: PassState, service_id: ServiceId) -> None:
+def _settle(state: PassState, service_id: ServiceId) -> None:
     """Work on one service until it needs no more commands at this instant."""
-    while not whatif.is_full:
-        before = len(whatif.commands)
-        place(whatif, service_id, reconcile(whatif, service_id))
-        reap(whatif, service_id)
-        if len(whatif.commands) == before:
+    while not state.is_full:
+        before = len(state.commands)
+        place(state, service_id, reconcile(state, service_id))
+        reap(state, service_id)
+        if len(state.commands) == before:
             return
 
 
@@ -284,16 +284,16 @@ def _services_waiting(view: View) -> set[ServiceId]:
     return set(view.unplaced)
 
 
-def _cause(view: View, whatif: PassState) -> str:
+def _cause(view: View, state: PassState) -> str:
     """Return the subjects of the commands in words: nodes first, then services."""
     parts = [
         f"node {view.nodes[command.node_id].name} {command.state.value}"
-        for command in whatif.commands
+        for command in state.commands
         if isinstance(command, SetNodeState)
     ]
     services: set[str] = set()
-    for table, key in whatif.changed:
-        task = whatif.view.tasks.get(TaskId(key)) or view.tasks.get(TaskId(key))
+    for table, key in state.changed:
+        task = state.view.tasks.get(TaskId(key)) or view.tasks.get(TaskId(key))
         if table is Table.TASKS and task is not None:
             services.add(task.service_name)
         elif table in (Table.ROLLOUTS, Table.RUNS):

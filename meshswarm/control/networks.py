@@ -25,24 +25,24 @@ _AGAIN = (Table.NETWORKS, "")
 _CONCERNED = frozenset({Table.NODES, Table.SERVICES, Table.NETWORKS})
 
 
-def keep_networks(whatif: PassState, changed: frozenset[Key] | None) -> None:
+def keep_networks(state: PassState, changed: frozenset[Key] | None) -> None:
     """Bring the nodes' numbers and the networks up to date with the changed rows."""
-    view = whatif.view
+    view = state.view
     is_concerned = changed is None or any(table in _CONCERNED for table, _ in changed)
     if is_concerned and (pool := pool_of(view)):
         for numbering in list(_numberings(view, pool)):
-            whatif.do(numbering)
+            state.do(numbering)
         users = _users(view)
         for name in sorted({*users, *view.networks}):
             wanted = _wanted(view, pool, name, users.get(name, ()))
             if wanted is not None and wanted != view.networks.get(name):
-                whatif.do(PutNetwork(network=wanted))
+                state.do(PutNetwork(network=wanted))
     for name in sorted(row.name for row in view.networks.values() if not row.services):
         if name not in view.addresses:
-            whatif.do(ForgetNetwork(name=name))
-    if whatif.is_full and is_concerned and pool_of(view):
-        whatif.revisit.add(_AGAIN)
-        whatif.wake(whatif.now_ms)
+            state.do(ForgetNetwork(name=name))
+    if state.is_full and is_concerned and pool_of(view):
+        state.revisit.add(_AGAIN)
+        state.wake(state.now_ms)
 
 
 def pool_of(view: View) -> str:

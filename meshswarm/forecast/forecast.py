@@ -329,8 +329,10 @@ class _Model:
                     is_new=name not in known and was.wanted < now.wanted,
                 )
             )
-        told = {one.slot for one in found}
-        return found + [one for one in self._unnoticed(service, was, now) if one.slot not in told]
+        noticed = {one.slot for one in found}
+        return found + [
+            one for one in self._unnoticed(service, was, now) if one.slot not in noticed
+        ]
 
     def _unnoticed(self, service: Service, was: _ServiceNow, now: _ServiceNow) -> list[Down]:
         """Return the slots that the view shows as healthy, but whose host is dead."""

@@ -67,7 +67,7 @@ class IdealManagers:
         calm_ms: int | None = None,
     ) -> None:
         self.clock, self.policy = clock, policy
-        self.hub = ChangeFeed(view)
+        self.feed = ChangeFeed(view)
         self.observers: list[Observer] = []
         self.decision_checkers: list[DecisionChecker] = []
         self._trace, self._rng, self._pace = trace, rng, timing
@@ -81,7 +81,7 @@ class IdealManagers:
     @property
     def view(self) -> View:
         """Everything that is committed."""
-        return self.hub.view
+        return self.feed.view
 
     # --- the log ------------------------------------------------------------------------------
 
@@ -98,7 +98,7 @@ class IdealManagers:
             clock_ms=max(before.clock_ms, self.log_time_ms()),
         )
         applied = apply_command(base, command)
-        self.hub.publish(applied.view, applied.changed)
+        self.feed.publish(applied.view, applied.changed)
         for observer in self.observers:
             observer(before, command, applied)
         return applied.outcome
@@ -135,7 +135,7 @@ class IdealManagers:
         self._wall_ms, self._log_ms = skew_ms, 0
         # Like a Raft leader, it begins its term with an empty entry.
         view = advance(self.view, index=Index(self.view.index + 1), term=self._term)
-        self.hub.publish(view, frozenset())
+        self.feed.publish(view, frozenset())
         self._trace.log("reign", f"{name} leads term {self._term}")
         self._loop = EventLoop(self.clock)
         self._loop.run(self._start_control_loop)
@@ -191,8 +191,10 @@ class IdealManagers:
             self._look_at_nodes()
 
     def _look_at_nodes(self) -> None:
-        for watch in self.hub._watches:
+        for watch in self.feed._watches:
             watch.wake()
+
+    hub = property(lambda self: self.feed)  # the name up to release 0.3
 
 
 class _Heard(LastHeard):
@@ -223,7 +225,7 @@ class _Leader:
 
     def __init__(self, ideal: IdealManagers, term: Term) -> None:
         self._ideal, self.term = ideal, term
-        self.id, self.hub, self.core = NodeId(f"leader of term {term}"), ideal.hub, self
+        self.id, self.feed, self.core = NodeId(f"leader of term {term}"), ideal.feed, self
         self.log_time_ms, self.append_own = ideal.log_time_ms, ideal.propose
         self.tell: Callable[[], None] = lambda: None
 
@@ -238,4 +240,4 @@ class _Leader:
     @property
     def last_index(self) -> Index:
         """The last index. Everything up to it is applied."""
-        return self.hub.view.index
+        return self.feed.view.index

@@ -20,7 +20,7 @@ from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.runtime import SimCalls, SimRuntime, Watcher
 from meshswarm.ids import TaskId
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.assignments import Assignment, AssignmentChange, Told
+from meshswarm.store.assignments import Assignment, AssignmentChange, SentAssignments
 from meshswarm.store.commands import RegisterNode, ReportTasks
 
 UNHEARD_SHARE = 0.1
@@ -107,19 +107,19 @@ class DirectAgent:
         """Receive assignments until the host is cut off."""
         ideal, me = self._ideal, self._host.id
         ideal.session_opened(me, self._host.incarnation)
-        told, cuts = Told(me), self._cuts
-        with ideal.hub.watching_node(me) as self._watch:
+        sent, cuts = SentAssignments(me), self._cuts
+        with ideal.feed.watching_node(me) as self._watch:
             view, _ = self._watch.take()
-            change: AssignmentChange | None = told.all(view)
+            change: AssignmentChange | None = sent.all(view)
             while True:
                 if change is not None:
                     await self._pause()
                 if self._cuts != cuts:
                     return
                 if change is not None:
-                    self._supervisor.told(change)
+                    self._supervisor.assign(change)
                 await self._watch.wait()
-                change = told.next(*self._watch.take())
+                change = sent.next(*self._watch.take())
 
     async def _send(self, report: ReportTasks) -> None:
         """Send a report to the leader.

@@ -73,7 +73,7 @@ class SimulatedAutoscaler:
         self._began_ms = clock.now_ms
         self._histories: dict[ServiceId, History] = {}
         self._busy_ms: dict[ServiceId, int] = {}
-        self._told: dict[ServiceId, str] = {}
+        self._reported: dict[ServiceId, str] = {}
         self._reasons: dict[ServiceId, Counter[str]] = {}
         """For each service, at how many looks each reason for too few replicas held."""
 
@@ -122,8 +122,8 @@ class SimulatedAutoscaler:
             meter.reason = reasons.most_common(1)[0][0]
 
     def _tell(self, service: Service, message: str) -> None:
-        if self._told.get(service.id) != message:
-            self._told[service.id] = message
+        if self._reported.get(service.id) != message:
+            self._reported[service.id] = message
             self._log.add("autoscale", message, service=service.spec.name)
 
     def _measures(self, service: Service, setting: Autoscale, serving: int) -> Measures:

@@ -377,11 +377,11 @@ def _task(before: Task | None, after: Task) -> Iterator[tuple[str, str]]:
             is_lost = status.state is TaskState.LOST
             yield status.state.label, "" if is_lost else status.message
         return
-    told_to_stop = after.desired >= DesiredState.SHUTDOWN
-    if told_to_stop and (before is None or before.desired < DesiredState.SHUTDOWN):
+    must_stop = after.desired >= DesiredState.SHUTDOWN
+    if must_stop and (before is None or before.desired < DesiredState.SHUTDOWN):
         made_way = after.ending is Reason.PREEMPTED
         yield "stopping", "it makes way for a task of greater priority" if made_way else ""
-    if status.state is TaskState.RUNNING and not told_to_stop:
+    if status.state is TaskState.RUNNING and not must_stop:
         if old is None or old.state is not TaskState.RUNNING:
             yield (
                 "running",

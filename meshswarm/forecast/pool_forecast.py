@@ -127,7 +127,7 @@ class SimulatedPools:
         self._seen = {name: dict.fromkeys(names) for name, names in self._first.items()}
         self._most = {name: len(names) for name, names in self._first.items()}
         self._why = dict.fromkeys(providers, "")
-        self._told = dict.fromkeys(providers, "")
+        self._reported = dict.fromkeys(providers, "")
         self._decided: dict[str, tuple[int, int]] = {}
         """The log index and log time of each pool's last decision."""
 
@@ -172,8 +172,8 @@ class SimulatedPools:
         verdict = decide_pool(view, pool, now_ms, answers)
         self._why[name] = verdict.why
         if verdict.step is None:
-            if verdict.why != self._told[name] and now_ms >= pool.state.not_before_ms:
-                self._told[name] = verdict.why
+            if verdict.why != self._reported[name] and now_ms >= pool.state.not_before_ms:
+                self._reported[name] = verdict.why
                 if verdict.why:
                     self._log.add("pool", f"{name}: {verdict.why}")
             return

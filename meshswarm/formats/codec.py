@@ -336,10 +336,10 @@ def structure(plain: object, as_type: Any, *, lenient: bool = False) -> Any:
         KeyError,
         AttributeError,
     ) as error:
-        raise Undecodable(f"not a {_told(plain, as_type)}: {error!r:.300}") from error
+        raise Undecodable(f"not a {_described(plain, as_type)}: {error!r:.300}") from error
 
 
-def _told(plain: object, as_type: Any) -> str:
+def _described(plain: object, as_type: Any) -> str:
     """Return the name of the expected type, for an error message.
 
     For a union, that is the member that `plain` names.

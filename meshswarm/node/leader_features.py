@@ -19,11 +19,11 @@ def serve_features(manager: ManagerNode, endpoint: Endpoint) -> None:
     """Let the manager answer the features' calls, and pass on those that are for agents."""
     me = manager.identity
     manager.relay.nodes.methods.update(METHODS)
-    serve_image_directory(endpoint, lambda: manager.driver.hub.view)
+    serve_image_directory(endpoint, lambda: manager.driver.feed.view)
     BackupSource(
         manager.driver,
         manager.proposals,
-        manager.vault,
+        manager.encryption,
         endpoint,
         me.cluster_id,
         me.cluster_name,

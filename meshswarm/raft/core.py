@@ -80,7 +80,7 @@ class RaftCore:
             blank=blank,
         )
         self._saved = HardState(hard_state.term, hard_state.vote, log.committed)
-        self._told = SoftState(None, self._state.reported_role)
+        self._reported = SoftState(None, self._state.reported_role)
 
     # Inputs
 
@@ -446,16 +446,16 @@ class RaftCore:
         state = self._state
         if not self._has_news_of_role:
             return None
-        self._told = SoftState(state.leader, state.reported_role, state.removed)
-        return self._told
+        self._reported = SoftState(state.leader, state.reported_role, state.removed)
+        return self._reported
 
     @property
     def _has_news_of_role(self) -> bool:
-        state, told = self._state, self._told
+        state, reported = self._state, self._reported
         return (
-            state.leader != told.leader
-            or state.reported_role is not told.role
-            or state.removed is not told.removed
+            state.leader != reported.leader
+            or state.reported_role is not reported.role
+            or state.removed is not reported.removed
         )
 
     def _own_reign(self) -> LeaderState:

@@ -8,9 +8,9 @@ class NotLeader(Unavailable):
     """Only the leader takes this request. `leader` is the leader that this node knows, if any."""
 
     def __init__(self, *, leader: NodeId | None) -> None:
-        told = "no leader is known" if leader is None else f"`{leader}` leads"
+        leadership = "no leader is known" if leader is None else f"`{leader}` leads"
         super().__init__(
-            f"this node does not lead the cluster: {told}",
+            f"this node does not lead the cluster: {leadership}",
             hint="see who leads with `meshswarm cluster status`",
         )
         self.leader = leader

@@ -137,7 +137,7 @@ def catch_up(state: RaftState, reign: LeaderState, news: News) -> bool:
     is_behind = any(peers[peer].next <= news.last for peer in reign.spared)
     if is_behind:
         reign.spared = thrifty_sends.NOBODY  # the next flush sends the missing entries
-    told = [
+    lagging = [
         (peer, progress)
         for peer, progress in peers.items()
         if progress.sent_commit < news.commit
@@ -146,9 +146,9 @@ def catch_up(state: RaftState, reign: LeaderState, news: News) -> bool:
         and progress.next > log.offset
         and not (is_behind and progress.next <= log.last_index)
     ]
-    for peer, progress in told:
+    for peer, progress in lagging:
         _append(state, peer, progress, ())
-    return bool(told) or is_behind or is_unconfirmed
+    return bool(lagging) or is_behind or is_unconfirmed
 
 
 def _send_append(state: RaftState, peer: NodeId, progress: Progress) -> bool:

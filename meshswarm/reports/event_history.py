@@ -347,13 +347,13 @@ def _state(node: Node) -> str:
 
 def node_past(node: Node) -> Iterator[Event]:
     """Yield the node's recorded events, earlier times when it went down, and its state."""
-    told = {(one.event, one.at_ms) for one in node.events}
+    recorded = {(one.event, one.at_ms) for one in node.events}
     for one in node.events:
         yield _node(node, one.event, one.at_ms, one.message)
     for at_ms in node.downs_ms:
-        if (NodeState.DOWN.value, at_ms) not in told and at_ms != node.since_ms:
+        if (NodeState.DOWN.value, at_ms) not in recorded and at_ms != node.since_ms:
             yield _node(node, NodeState.DOWN.value, at_ms)
-    if (_state(node), node.since_ms) not in told:
+    if (_state(node), node.since_ms) not in recorded:
         yield _node(node, _state(node), node.since_ms, node.message)
 
 

@@ -61,7 +61,7 @@ def assignments_of(view: View, node_id: NodeId) -> dict[TaskId, Assignment]:
     }
 
 
-class Told:
+class SentAssignments:
     """Remembers which assignments the agent of one node has, to send only what has changed.
 
     Changes of the observed status alone are not sent, because the agent itself reported them.
@@ -69,7 +69,7 @@ class Told:
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
-        self._told: dict[TaskId, tuple[DesiredState, int]] = {}
+        self._sent: dict[TaskId, tuple[DesiredState, int]] = {}
 
     def all(self, view: View) -> AssignmentChange:
         """Return all assignments, as the first message of a session."""
@@ -85,7 +85,7 @@ class Told:
 
     def all_in_parts(self, view: View) -> Iterator[AssignmentChange]:
         """Yield all assignments in parts of at most `PART` tasks."""
-        self._told.clear()
+        self._sent.clear()
         own = view.tasks_by_node.get(self._node_id, ())
         ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
         yield from self._parts(view, ordered, full=True)
@@ -95,7 +95,7 @@ class Told:
         concerned: Iterable[TaskId]
         if keys is None:
             own = view.tasks_by_node.get(self._node_id, ())
-            concerned = chain(self._told, (one for one in own if one not in self._told))
+            concerned = chain(self._sent, (one for one in own if one not in self._sent))
         else:
             concerned = {TaskId(key) for table, key in keys if table is Table.TASKS}
         yield from self._parts(view, sorted(concerned), full=False)
@@ -113,10 +113,10 @@ class Told:
         for task_id in task_ids:
             task = view.tasks.get(task_id)
             if task is not None and _is_of(self._node_id, task):
-                if self._told.get(task_id) != _told_of(task):
-                    self._told[task_id] = _told_of(task)
+                if self._sent.get(task_id) != _sent_of(task):
+                    self._sent[task_id] = _sent_of(task)
                     upserts.append(_assignment_of(view, task))
-            elif self._told.pop(task_id, None) is not None:
+            elif self._sent.pop(task_id, None) is not None:
                 removed.append(task_id)
         return AssignmentChange(
             full=full, index=view.index, upserts=tuple(upserts), removed=tuple(removed)
@@ -175,6 +175,9 @@ def _is_of(node_id: NodeId, task: Task) -> bool:
     return task.node_id == node_id and task.status.state is not TaskState.LOST
 
 
-def _told_of(task: Task) -> tuple[DesiredState, int]:
+def _sent_of(task: Task) -> tuple[DesiredState, int]:
     """Return the fields whose changes are always sent to the agent."""
     return task.desired, task.revision
+
+
+Told = SentAssignments  # the name up to release 0.3

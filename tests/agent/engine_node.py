@@ -64,7 +64,7 @@ class Node:
         async with asyncio.TaskGroup() as group:
             task = group.create_task(self.supervisor.run(), name="supervisor")
             try:
-                self.supervisor.told(full(*assignments))
+                self.supervisor.assign(full(*assignments))
                 yield self
             finally:
                 task.cancel()

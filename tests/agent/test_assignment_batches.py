@@ -27,20 +27,20 @@ def taken(change: AssignmentChange, records: dict[TaskId, TaskRecord]) -> dict[T
     """The records after all parts of a change."""
     for part in [*parts_of(change, records)]:
         assert len(part.removed) + len(part.upserts) <= assignment_batches.PART
-        records = plan.told(records, part, 1_000)
-    return plan.told(records, found_meanwhile(change, records), 1_000)
+        records = plan.assigned(records, part, 1_000)
+    return plan.assigned(records, found_meanwhile(change, records), 1_000)
 
 
 def test_the_parts_of_a_change_come_to_the_same_as_the_whole() -> None:
-    before = plan.told({}, full(*MANY[:25]), 500)
+    before = plan.assigned({}, full(*MANY[:25]), 500)
     for change in (full(*MANY[10:]), full(), upsert(*MANY), AssignmentChange(
         full=False, index=full().index, removed=tuple(before), upserts=MANY[30:]
     )):  # fmt: skip
-        assert plan.told(before, change, 1_000) == taken(change, dict(before))
+        assert plan.assigned(before, change, 1_000) == taken(change, dict(before))
 
 
 def test_a_part_yields_only_the_records_that_it_concerns():
-    before = plan.told({}, full(*MANY), 500)
+    before = plan.assigned({}, full(*MANY), 500)
     change = evolve(upsert(MANY[3]), removed=(MANY[7].task.id, TaskId("unknown")))
     assert {MANY[3].task.id, MANY[7].task.id} == plan.changed_by(before, change, 1_000).keys()
 
@@ -83,8 +83,8 @@ def test_the_index_follows_which_tasks_are_unassigned_leased_or_of_the_entry():
     entry = evolve(plain, task=evolve(plain.task, service_name=ENTRY))
     leased = evolve(plain, spec=evolve(plain.spec, stop_after_s=6.0))
     seen = []
-    for told in (None, entry, leased, plain, leased):
-        slots.put(evolve(found, assignment=told))
+    for reported in (None, entry, leased, plain, leased):
+        slots.put(evolve(found, assignment=reported))
         seen.append((len(slots.unassigned), len(slots.of_entry), len(slots.leased)))
     assert seen == [(1, 0, 0), (0, 1, 0), (0, 0, 1), (0, 0, 0), (0, 0, 1)]
     slots.drop(found.task_id)
@@ -141,8 +141,8 @@ async def test_one_coroutine_works_in_each_turn_of_the_loop() -> None:
 async def test_a_large_change_is_taken_whole_and_in_order(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
         await rig.until(lambda: rig.count("refresh"))
-        rig.supervisor.told(full(*MANY))
-        rig.supervisor.told(upsert(assignment("last", slot=999)))
+        rig.supervisor.assign(full(*MANY))
+        rig.supervisor.assign(upsert(assignment("last", slot=999)))
         assert len(rig.supervisor.records) < len(MANY)
         places = rig.fake.board.places()
         assert places is not None
@@ -153,9 +153,9 @@ async def test_a_large_change_is_taken_whole_and_in_order(tmp_path: Path) -> Non
 
 async def test_what_is_found_while_a_change_is_taken_is_not_stopped(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(upsert(assignment("first", slot=999)))
+        rig.supervisor.assign(upsert(assignment("first", slot=999)))
         await rig.reaches(TaskState.RUNNING, TaskId("first"))
-        rig.supervisor.told(evolve(full(*MANY), index=upsert().index))
+        rig.supervisor.assign(evolve(full(*MANY), index=upsert().index))
         ours = MANY[-1].task
         held: Held = evolve(remains(ours.id, ours.slot, ours.fencing), state=HeldState.RUNNING)
         rig.fake.board.put(held)
@@ -165,7 +165,7 @@ async def test_what_is_found_while_a_change_is_taken_is_not_stopped(tmp_path: Pa
 
 async def test_a_large_change_waits_for_an_agent_that_is_starting(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
-    rig.supervisor.told(full(*MANY))
+    rig.supervisor.assign(full(*MANY))
     assert {} == rig.supervisor.records
     async with rig.running():
         await rig.until(lambda: len(rig.supervisor.records) == len(MANY))

@@ -53,7 +53,7 @@ async def test_a_secret_is_placed_before_and_removed_after_the_task(
 ) -> None:
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"pass"}
-        rig.supervisor.told(full(with_secret()))
+        rig.supervisor.assign(full(with_secret()))
         await rig.reaches(TaskState.RUNNING)
         assert b"pass" == file_of(rig).read_bytes()
         assert 0o400 == stat.S_IMODE(file_of(rig).stat().st_mode)
@@ -70,10 +70,10 @@ async def test_other_content_comes_in_place_and_the_task_is_told(
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"old", "db2": b"new"}
         made = with_secret(reload=HUP)
-        rig.supervisor.told(full(made))
+        rig.supervisor.assign(full(made))
         await rig.reaches(TaskState.RUNNING)
         inode = file_of(rig).stat().st_ino
-        rig.supervisor.told(upsert(newer(made)))
+        rig.supervisor.assign(upsert(newer(made)))
         await rig.until(lambda: rig.count("SIGHUP"))
         assert b"new" == file_of(rig).read_bytes()
         assert inode != file_of(rig).stat().st_ino, "who reads the old file still reads it whole"
@@ -86,12 +86,12 @@ async def test_a_restarted_agent_places_nothing_anew_and_tells_nobody(
     made = with_secret(reload=HUP)
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"old"}
-        rig.supervisor.told(full(made))
+        rig.supervisor.assign(full(made))
         await rig.reaches(TaskState.RUNNING)
     second = rig.again()
     second.root = rig.root
     async with Rig(tmp_path, second.fake, home).running() as again:
-        again.supervisor.told(full(made))
+        again.supervisor.assign(full(made))
         await again.until(lambda: again.supervisor.records[T1].files == made.spec.files)
         assert 0 == again.count("SIGHUP")
         assert b"old" == file_of(again).read_bytes()
@@ -103,11 +103,11 @@ async def test_what_was_missed_while_the_agent_was_away_is_made_up_for(
     made = with_secret(reload=HUP)
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"old"}
-        rig.supervisor.told(full(made))
+        rig.supervisor.assign(full(made))
         await rig.reaches(TaskState.RUNNING)
     async with Rig(tmp_path, rig.again().fake, home).running() as again:
         again.contents = {"db2": b"new"}
-        again.supervisor.told(full(newer(made)))
+        again.supervisor.assign(full(newer(made)))
         await again.until(lambda: again.count("SIGHUP"))
         assert b"new" == file_of(again).read_bytes()
 
@@ -124,15 +124,15 @@ async def test_what_was_half_replaced_when_memory_ran_out_is_put_right_by_going_
 ) -> None:
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"old", "db2": b"new"}
-        rig.supervisor.told(full(both("db", 1)))
+        rig.supervisor.assign(full(both("db", 1)))
         await rig.reaches(TaskState.RUNNING)
         in_the_way = file_of(rig).with_name(".user.new")
         in_the_way.mkdir()
-        rig.supervisor.told(upsert(both("db2", 2)))
+        rig.supervisor.assign(upsert(both("db2", 2)))
         await rig.until(lambda: b"new" == file_of(rig).read_bytes())
         await rig.until(lambda: rig.supervisor.records[T1].trouble is not None)
         in_the_way.rmdir()
-        rig.supervisor.told(upsert(both("db", 3)))
+        rig.supervisor.assign(upsert(both("db", 3)))
         await rig.until(lambda: b"old" == file_of(rig).read_bytes())
         assert b"old" == file_of(rig).with_name("user").read_bytes()
 
@@ -182,7 +182,7 @@ async def test_content_that_no_manager_gives_is_waited_for_and_told(
     tmp_path: Path, home: Path
 ) -> None:
     async with Rig(tmp_path, home=home).running() as rig:
-        rig.supervisor.told(full(with_secret()))
+        rig.supervisor.assign(full(with_secret()))
         await rig.until(lambda: rig.said[-1:] and rig.said[-1][1].reason is not Reason.NONE)
         status = rig.said[-1][1]
         assert (TaskState.PREPARING, Reason.FILES_UNAVAILABLE) == (status.state, status.reason)
@@ -210,7 +210,7 @@ async def test_a_file_belongs_to_whom_the_service_says(tmp_path: Path, home: Pat
     use = evolve(SECRET, uid=uid, gid=gid, mode=0o440)
     async with Rig(tmp_path, home=home).running() as rig:
         rig.contents = {"db": b"pass"}
-        rig.supervisor.told(full(with_secret(use=use)))
+        rig.supervisor.assign(full(with_secret(use=use)))
         await rig.reaches(TaskState.RUNNING)
         found = file_of(rig).stat()
         assert (uid, gid, 0o440) == (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode))

@@ -21,8 +21,8 @@ FENCED = spec(stop_after_s=30.0, stop_grace_period_s=5.0)
 
 def test_it_counts_from_the_sending_of_what_is_vouched_for() -> None:
     lease = Lease(0)
-    for beat, at_ms in ((1, 1_000), (2, 2_000), (3, 3_000)):
-        lease.sent(beat, at_ms)
+    for heartbeat, at_ms in ((1, 1_000), (2, 2_000), (3, 3_000)):
+        lease.sent(heartbeat, at_ms)
     assert 3_500 == lease.alone_ms(3_500)
     lease.vouched(2)
     assert 1_500 == lease.alone_ms(3_500)
@@ -42,10 +42,10 @@ def test_an_announced_restart_counts_as_contact_until_the_next_process_registers
     assert 6_000 == lease.alone_ms(26_000)
 
 
-def test_it_keeps_no_more_beats_than_it_says() -> None:
+def test_it_keeps_no_more_heartbeats_than_it_says() -> None:
     lease = Lease(0)
-    for beat in range(1, 3 * MAX_SENT):
-        lease.sent(beat, beat)
+    for heartbeat in range(1, 3 * MAX_SENT):
+        lease.sent(heartbeat, heartbeat)
     lease.vouched(MAX_SENT)  # given up long ago: no reason to believe anything
     assert 0 == lease.contact_ms
     lease.vouched(3 * MAX_SENT - 1)
@@ -159,7 +159,7 @@ async def test_a_process_is_ended_when_no_manager_has_known_of_its_node_for_long
     fenced = evolve(fenced, stop_grace_period_s=0.1)
     async with running(tmp_path / "agent") as rig:
         other = assignment("t2", slot=2, runs=spec("sleep", "60"))
-        rig.supervisor.told(full(assignment(runs=fenced), other))
+        rig.supervisor.assign(full(assignment(runs=fenced), other))
         await rig.until(lambda: sum(one.state is TaskState.RUNNING for one in rig.said) == 2)
         rig.alone_ms = 1_000
         await rig.until(lambda: any(one.state.is_terminal for one in rig.said))

@@ -43,11 +43,11 @@ def failing(*errors: Exception) -> tuple[Callable[[], Awaitable[None]], list[Exc
 async def test_a_part_that_fails_begins_again_and_its_stack_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    told: list[Exception] = []
+    reported: list[Exception] = []
     first, second = KeyError("t1"), ExceptionGroup("two", [ValueError("x")])
     work, left = failing(first, second)
-    await keep_up("the part", work, fatal=(Conflict,), on_fault=told.append)
-    assert ([], [first, second]) == (left, told)
+    await keep_up("the part", work, fatal=(Conflict,), on_fault=reported.append)
+    assert ([], [first, second]) == (left, reported)
     assert [logging.ERROR, logging.ERROR] == [record.levelno for record in caplog.records]
     assert "Traceback" in caplog.text
 
@@ -117,7 +117,7 @@ async def test_a_fault_in_a_step_is_the_reason_of_its_task(
             return await super().start(task_id)
 
     async with Rig(tmp_path, Broken(lambda: 1_000)).running() as rig:
-        rig.supervisor.told(full(assignment(), assignment("t2", slot=2)))
+        rig.supervisor.assign(full(assignment(), assignment("t2", slot=2)))
         rejected = await rig.reaches(TaskState.REJECTED)
         assert Reason.START_FAILED is rejected.reason
         assert "its node's agent failed: KeyError: 't1' (see the node's log)" == rejected.message
@@ -140,7 +140,7 @@ async def test_a_fault_between_the_steps_is_told_and_the_task_goes_on(
 
     monkeypatch.setattr(plan, "next_step", next_step)
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         running = await rig.reaches(TaskState.RUNNING)
         assert "" == running.message
         assert any("KeyError" in status.message for _, status in rig.said)
@@ -157,7 +157,7 @@ async def test_a_check_that_the_agent_fails_at_ends_nothing_that_runs(tmp_path: 
     probes = Probes(readiness=probe, liveness=probe)
     async with rig.running(), asyncio.TaskGroup() as group:
         running = group.create_task(prober.run())
-        rig.supervisor.told(full(assignment(runs=spec(probes=probes))))
+        rig.supervisor.assign(full(assignment(runs=spec(probes=probes))))
         await rig.reaches(TaskState.RUNNING)
         prober.look(rig.supervisor.records[T1])
         await rig.until(lambda: rig.said[-1][1].health is Health.NOT_READY)

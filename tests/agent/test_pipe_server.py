@@ -174,11 +174,11 @@ async def test_an_agent_measures_what_runs_and_leaves_out_what_cannot_be_measure
         assert isinstance(reply.body, dict)
         assert "tasks" not in reply.body, "only the host was asked about"
         assert reply.body["runtimes"] == [at.fake.kind.value]
-        told = await measured([at.fake], Path.cwd())
-        assert {"t1": TaskStats(cpu_ns=0, memory_bytes=0, pids=1)} == told.tasks
-        assert 0 < told.memory_used_bytes < told.memory_bytes
-        assert told.free_bytes == pytest.approx(shutil.disk_usage(Path.cwd()).free, rel=0.2)
-        assert told.clock_ms == pytest.approx(time.time_ns() / 1e6, abs=60_000)
+        reported = await measured([at.fake], Path.cwd())
+        assert {"t1": TaskStats(cpu_ns=0, memory_bytes=0, pids=1)} == reported.tasks
+        assert 0 < reported.memory_used_bytes < reported.memory_bytes
+        assert reported.free_bytes == pytest.approx(shutil.disk_usage(Path.cwd()).free, rel=0.2)
+        assert reported.clock_ms == pytest.approx(time.time_ns() / 1e6, abs=60_000)
         at.fake.fail("stats", Reason.RUNTIME_UNAVAILABLE)
         assert {} == (await measured([at.fake], Path.cwd())).tasks
 

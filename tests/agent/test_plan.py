@@ -340,7 +340,7 @@ def test_a_backoff_that_an_agent_remembers_is_waited_for_by_its_own_clock_too() 
     """A leader an hour ahead, and a restart: the task was not started for an hour."""
     ahead = assignment(created_at_ms=3_600_000, not_before_ms=3_602_000)
     remembered = TaskRecord(task_id=T1, assignment=ahead, told_at_ms=3_600_000)
-    records = plan.told({T1: remembered}, full(ahead), 1_000)
+    records = plan.assigned({T1: remembered}, full(ahead), 1_000)
     record = plan.seen(records[T1], None)
     assert Wait(until_ms=3_000) == plan.next_step(record, {T1: record}, 1_000)
 

@@ -54,8 +54,8 @@ class Manager:
         self.changes: asyncio.Queue[AssignmentChange] = asyncio.Queue()
         self.registered: list[RegisterNode] = []
         self.statuses: dict[TaskId, list[TaskStatus]] = {}
-        self.beats = 0
-        self.answers_beats = True
+        self.heartbeats = 0
+        self.answers_heartbeats = True
         self.answers_proposals = True
         self.refusal: Conflict | Unavailable | None = None
         self.epoch: int | None = None
@@ -76,7 +76,7 @@ class Manager:
             self.keys, name=self.name, incarnation=1, listen="127.0.0.1:0", peers=peers
         )
         self.endpoint.on_stream("session.open", self._open, roles=NODES)
-        self.endpoint.on_notify("session.beat", self._beat)
+        self.endpoint.on_notify("session.beat", self._heartbeat)
         self.endpoint.on_call("propose", self._propose, roles=NODES)
         async with self.endpoint.opened():
             yield self
@@ -90,11 +90,11 @@ class Manager:
         while True:
             yield Chunk(None, (codec.encode(await self.changes.get()),))
 
-    def _beat(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+    def _heartbeat(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         assert isinstance(body, list)
-        self.beats += 1
+        self.heartbeats += 1
         link = self.endpoint.accepted(peer.id)
-        if self.answers_beats and link is not None:
+        if self.answers_heartbeats and link is not None:
             link.notify(Lane.CONTROL, "session.beat_ack", [body[1], body[1]])
 
     async def _propose(self, request: Request) -> Reply:
@@ -191,8 +191,8 @@ async def test_a_silent_manager_is_left_for_the_next_and_no_task_is_touched(tmp_
         await until(lambda: here.serving())
         left = here.serving()
         assert left is not None
-        await until(lambda: left.beats > 1 and T1 in left.statuses)
-        left.answers_beats = False
+        await until(lambda: left.heartbeats > 1 and T1 in left.statuses)
+        left.answers_heartbeats = False
         await until(lambda: here.serving() not in (left, None))
         found = here.serving()
         assert found is not None
@@ -203,16 +203,16 @@ async def test_a_silent_manager_is_left_for_the_next_and_no_task_is_touched(tmp_
         assert 0 == verbs.count("stop")
 
 
-async def test_an_agent_that_is_asked_for_beats_at_once(tmp_path: Path) -> None:
+async def test_an_agent_that_is_asked_for_sends_a_heartbeat_at_once(tmp_path: Path) -> None:
     rarely = AgentSettings(runtimes=(), beat_ms=60_000)
     async with world(tmp_path, "m1", settings=rarely) as here:
         await until(lambda: here.serving())
         manager = here.managers[0]
-        before = manager.beats
+        before = manager.heartbeats
         link = manager.endpoint.accepted(here.node.id)
         assert link is not None
         link.notify(Lane.CONTROL, "session.probe")
-        await until(lambda: manager.beats > before)
+        await until(lambda: manager.heartbeats > before)
 
 
 async def test_a_lost_manager_is_left_for_the_next(tmp_path: Path) -> None:
@@ -321,8 +321,8 @@ async def test_a_managers_agent_speaks_to_its_own_node(tmp_path: Path) -> None:
         )
         async with asyncio.TaskGroup() as group:
             running = group.create_task(agent.run(), name="agent")
-            await until(lambda: T1 in manager.statuses and manager.beats >= 6)
-            assert 1 == len(manager.registered), "the session outlives several beats"
+            await until(lambda: T1 in manager.statuses and manager.heartbeats >= 6)
+            assert 1 == len(manager.registered), "the session outlives several heartbeats"
             running.cancel()
 
 
@@ -337,8 +337,8 @@ async def test_a_manager_reads_a_tasks_output(tmp_path: Path) -> None:
         ]
         link = manager.endpoint.accepted(here.node.id)
         assert link is not None
-        wish = {"task": "t1", "follow": False, "tail": None, "since_ms": 0}
-        async with link.stream(Lane.BULK, "task.logs", wish) as chunks:
+        request = {"task": "t1", "follow": False, "tail": None, "since_ms": 0}
+        async with link.stream(Lane.BULK, "task.logs", request) as chunks:
             bodies = [chunk.body async for chunk in chunks]
         assert [
             {"stream": "stdout", "lines": ["one", "two"], "at_ms": 1, "times": [1, 2]},
@@ -376,16 +376,16 @@ def test_a_whole_round_of_failures_is_followed_by_a_growing_pause() -> None:
     assert 2.0 == manager_choice.pause_s(3_000, 3, 0.0)
 
 
-def test_a_session_is_dead_after_two_unanswered_beats_and_some_slack() -> None:
-    beats = manager_choice.ManagerChoice(beat_s=1.0, answered_s=10.0)
-    assert 12.5 == beats.dead_s
-    assert 13.5 == evolve(beats, answered_s=11.0).dead_s
+def test_a_session_is_dead_after_two_unanswered_heartbeats_and_some_slack() -> None:
+    heartbeats = manager_choice.ManagerChoice(beat_s=1.0, answered_s=10.0)
+    assert 12.5 == heartbeats.dead_s
+    assert 13.5 == evolve(heartbeats, answered_s=11.0).dead_s
 
 
 def test_an_agent_that_was_not_awake_itself_looks_for_acknowledgements_first() -> None:
-    beats = manager_choice.ManagerChoice(beat_s=1.0, answered_s=10.0)
-    assert beats == beats.awake_until(12.6), "silent, and we were awake all the time"
-    late = beats.awake_until(20.0)
+    heartbeats = manager_choice.ManagerChoice(beat_s=1.0, answered_s=10.0)
+    assert heartbeats == heartbeats.awake_until(12.6), "silent, and we were awake all the time"
+    late = heartbeats.awake_until(20.0)
     assert 20.0 + manager_choice.LATE_S == late.dead_s
     assert late == late.awake_until(20.0 + manager_choice.LATE_S)
 
@@ -394,20 +394,20 @@ async def test_a_change_that_takes_long_to_read_is_not_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A change of thousands of tasks is read in a thread, maybe for longer than a session lives
-    without an acknowledged beat."""
+    without an acknowledged heartbeat."""
     monkeypatch.setattr("meshswarm.agent.session.DECODE_AT_ONCE", 0)
-    decode, beats = codec.decode, [0]
+    decode, heartbeats = codec.decode, [0]
     async with world(tmp_path, "m1") as at:
         (manager,) = at.managers
 
         def slowly(data: bytes, kind: type, **more: bool) -> object:
-            while kind is AssignmentChange and manager.beats < beats[0]:
+            while kind is AssignmentChange and manager.heartbeats < heartbeats[0]:
                 time.sleep(0.005)
             return decode(data, kind, **more)
 
         await until(at.serving)
         monkeypatch.setattr(codec, "decode", slowly)
-        beats[0] = manager.beats + 15
+        heartbeats[0] = manager.heartbeats + 15
         await manager.changes.put(upsert(assignment()))
         await until(lambda: T1 in manager.statuses)
         assert 1 == len(manager.registered), "the session went on"

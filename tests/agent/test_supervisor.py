@@ -85,20 +85,20 @@ class Rig:
 
 async def test_a_task_runs_ends_and_is_cleared_away(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         running = await rig.reaches(TaskState.RUNNING)
         assert "fake-t1" == running.runtime_id
         rig.fake.end(T1, Exit(code=3))
         failed = await rig.reaches(TaskState.FAILED)
         assert (Reason.EXITED, 3) == (failed.reason, failed.exit_code)
-        rig.supervisor.told(gone("t1"))
+        rig.supervisor.assign(gone("t1"))
         await rig.until(lambda: not rig.supervisor.records)
         assert 1 == rig.count("start")
 
 
 async def test_a_failed_task_is_reported_with_the_last_line_it_wrote(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
         rig.fake.written[T1] += [
             LogLine(stream="stderr", text="\x1b[31mno\tDATABASE_URL\x1b[0m\r", at_ms=2),
@@ -111,7 +111,7 @@ async def test_a_failed_task_is_reported_with_the_last_line_it_wrote(tmp_path: P
 
 async def test_an_end_is_reported_even_if_its_log_cannot_be_read(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
         rig.fake.fail("logs", Reason.RUNTIME_UNAVAILABLE)
         rig.fake.end(T1, Exit(code=1))
@@ -128,7 +128,7 @@ async def test_a_restarted_agent_adopts_and_starts_nothing_twice(
     tmp_path: Path,
 ) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment(), assignment("t2", slot=2)))
+        rig.supervisor.assign(full(assignment(), assignment("t2", slot=2)))
         await rig.reaches(TaskState.RUNNING)
         await rig.reaches(TaskState.RUNNING, TaskId("t2"))
         rig.fake.end(TaskId("t2"), Exit(code=0))
@@ -136,7 +136,7 @@ async def test_a_restarted_agent_adopts_and_starts_nothing_twice(
     async with rig.again().running() as second:
         await second.until(lambda: second.count("refresh"))
         assert TaskState.RUNNING is second.supervisor.records[T1].status.state
-        second.supervisor.told(full(assignment(), assignment("t2", slot=2)))
+        second.supervisor.assign(full(assignment(), assignment("t2", slot=2)))
         await second.until(lambda: len(second.said) >= 2)
         states = {task_id: status.state for task_id, status in second.said}
         assert {"t1": TaskState.RUNNING, "t2": TaskState.COMPLETE} == states
@@ -145,7 +145,7 @@ async def test_a_restarted_agent_adopts_and_starts_nothing_twice(
 
 async def test_what_ended_while_the_agent_was_away_is_said(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     rig.fake.end(T1, Exit(code=9))
     async with rig.again().running() as second:
@@ -155,7 +155,7 @@ async def test_what_ended_while_the_agent_was_away_is_said(tmp_path: Path) -> No
 
 async def test_an_agent_alone_starts_nothing_and_stops_nothing(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     async with Rig(tmp_path, FakeRuntime(lambda: 2_000)).running() as alone:
         vanished = await alone.reaches(TaskState.FAILED)
@@ -165,12 +165,12 @@ async def test_an_agent_alone_starts_nothing_and_stops_nothing(tmp_path: Path) -
 
 async def test_a_damaged_memory_is_as_good_as_none(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     (tmp_path / "state.cbor").write_bytes(b"\xff torn")
     async with rig.again().running() as second:
         await second.until(lambda: T1 in second.supervisor.records)
-        second.supervisor.told(full(assignment(state=TaskState.RUNNING)))
+        second.supervisor.assign(full(assignment(state=TaskState.RUNNING)))
         await second.until(lambda: second.said)
         assert TaskState.RUNNING is second.said[-1][1].state
         assert 0 == second.count("start") + second.count("stop")
@@ -178,7 +178,7 @@ async def test_a_damaged_memory_is_as_good_as_none(tmp_path: Path) -> None:
 
 async def test_the_memory_of_another_node_is_not_used(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     other = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NodeId("node-b"))
     assert {} == other.load()
@@ -186,14 +186,14 @@ async def test_the_memory_of_another_node_is_not_used(tmp_path: Path) -> None:
 
 async def test_orphans_are_stopped_once_a_manager_spoke(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     second = rig.again()
     (tmp_path / "state.cbor").unlink()
     async with second.running():
         await second.until(lambda: second.count("refresh"))
         assert 0 == second.count("stop")
-        second.supervisor.told(full())
+        second.supervisor.assign(full())
         stopped = await second.reaches(TaskState.SHUTDOWN)
         assert Reason.NODE_RETURNED is stopped.reason
         await second.until(lambda: not second.fake.board.all())
@@ -203,13 +203,13 @@ async def test_orphans_found_after_a_manager_spoke_are_stopped_too(
     tmp_path: Path,
 ) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     slow = FakeRuntime(lambda: 2_000)
     slow.fail("refresh", Reason.RUNTIME_UNAVAILABLE)
     (tmp_path / "state.cbor").unlink()
     async with Rig(tmp_path, slow).running() as second:
-        second.supervisor.told(full())
+        second.supervisor.assign(full())
         for held in rig.fake.board.all():
             slow.board.put(held)
         await second.until(lambda: not slow.board.all())
@@ -221,7 +221,7 @@ async def test_a_removed_node_also_ends_what_its_runtime_finds_later(
     tmp_path: Path, remembers: bool
 ) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     slow = FakeRuntime(lambda: 2_000)
     slow.fail("refresh", Reason.RUNTIME_UNAVAILABLE)
@@ -240,12 +240,12 @@ async def test_a_removed_node_also_ends_what_its_runtime_finds_later(
 
 async def test_a_runtime_that_does_not_answer_yet_loses_no_task(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     silent = FakeRuntime(lambda: 2_000)
     silent.fail("refresh", Reason.RUNTIME_UNAVAILABLE)
     async with Rig(tmp_path, silent).running() as second:
-        second.supervisor.told(full(assignment(state=TaskState.RUNNING)))
+        second.supervisor.assign(full(assignment(state=TaskState.RUNNING)))
         await second.until(lambda: second.count("refresh"))
         for held in rig.fake.board.all():
             silent.board.put(held)
@@ -255,7 +255,7 @@ async def test_a_runtime_that_does_not_answer_yet_loses_no_task(tmp_path: Path) 
 
 async def test_a_runtime_that_falls_silent_is_told_of_each_of_its_tasks(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
         rig.fake.board.note_silence("the engine does not answer")
         await rig.until(lambda: rig.said[-1][1].reason is Reason.RUNTIME_UNAVAILABLE)
@@ -268,13 +268,13 @@ async def test_a_silent_runtime_is_told_of_the_tasks_of_an_agent_that_comes_back
     tmp_path: Path,
 ) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     silent = FakeRuntime(lambda: 2_000)
     silent.fail("refresh", Reason.RUNTIME_UNAVAILABLE)
     async with Rig(tmp_path, silent).running() as second:
         silent.board.note_silence("the engine does not answer")
-        second.supervisor.told(full(assignment(state=TaskState.RUNNING)))
+        second.supervisor.assign(full(assignment(state=TaskState.RUNNING)))
         await second.until(
             lambda: any(s.reason is Reason.RUNTIME_UNAVAILABLE for _, s in second.said)
         )
@@ -291,7 +291,7 @@ async def test_a_pull_is_told_while_the_preparation_goes_on(tmp_path: Path) -> N
             return await super().prepare(assignment)
 
     async with Rig(tmp_path, Pulling(lambda: 1_000)).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         assert Reason.NONE is (await rig.reaches(TaskState.RUNNING)).reason
 
 
@@ -302,19 +302,19 @@ async def test_a_preparation_is_given_up_when_the_task_is_no_longer_wanted(tmp_p
             await asyncio.Event().wait()
 
     async with Rig(tmp_path, Slow(lambda: 1_000)).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.until(lambda: rig.count("prepare"))
-        rig.supervisor.told(upsert(assignment(desired=DesiredState.SHUTDOWN)))
+        rig.supervisor.assign(upsert(assignment(desired=DesiredState.SHUTDOWN)))
         stopped = await rig.reaches(TaskState.SHUTDOWN)
         assert Reason.STOPPED is stopped.reason
 
 
 async def test_a_successor_waits_for_its_predecessor(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
         rig.fake.stubborn.add(T1)
-        rig.supervisor.told(
+        rig.supervisor.assign(
             upsert(
                 assignment(desired=DesiredState.SHUTDOWN),
                 assignment("t2", fencing=2),
@@ -331,11 +331,11 @@ async def test_what_shares_a_network_waits_until_its_owner_runs(tmp_path: Path) 
         vpn = assignment(service="vpn", desired=DesiredState.READY)
         runs = spec(network_service="demo_vpn")
         client = assignment("t2", service="client", runs=runs, network_task=vpn.task.id)
-        rig.supervisor.told(full(vpn, client))
+        rig.supervisor.assign(full(vpn, client))
         waits = await rig.reaches(TaskState.READY, TaskId("t2"))
         assert Reason.WAITS_FOR_DEPENDENCY is waits.reason
         assert "its task of demo_vpn, whose network it shares, runs" in waits.message
-        rig.supervisor.told(upsert(assignment(service="vpn")))
+        rig.supervisor.assign(upsert(assignment(service="vpn")))
         await rig.reaches(TaskState.RUNNING, TaskId("t2"))
 
 
@@ -346,29 +346,29 @@ async def test_what_shares_processes_is_made_after_the_container_that_has_them(
         runs = spec(pid_service="demo_vpn", ipc_service="demo_vpn")
         first = assignment(service="vpn")
         client = assignment("t2", service="client", runs=runs, network_task=first.task.id)
-        rig.supervisor.told(full(client))
+        rig.supervisor.assign(full(client))
         await rig.until(lambda: rig.said and rig.said[-1][1].message)
         [*_, (_, waits)] = rig.said
         assert (TaskState.PREPARING, Reason.WAITS_FOR_DEPENDENCY) == (waits.state, waits.reason)
         assert "after its task of demo_vpn, whose processes and memory it shares" in waits.message
         assert rig.fake.board.look(TaskId("t2")) is None
-        rig.supervisor.told(upsert(first))
+        rig.supervisor.assign(upsert(first))
         await rig.reaches(TaskState.RUNNING, TaskId("t2"))
 
 
 async def test_a_runtime_that_this_node_lacks_is_named(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
         runs = evolve(spec(), runtime=RuntimeKind.DOCKER, image="app")
-        rig.supervisor.told(full(assignment(runs=runs)))
+        rig.supervisor.assign(full(assignment(runs=runs)))
         await rig.until(lambda: any(s.reason is Reason.RUNTIME_UNAVAILABLE for _, s in rig.said))
 
 
 async def test_a_manager_that_lags_is_not_believed(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(evolve(full(assignment()), index=Index(9)))
+        rig.supervisor.assign(evolve(full(assignment()), index=Index(9)))
         await rig.reaches(TaskState.RUNNING)
         with pytest.raises(Unavailable, match="index 8"):
-            rig.supervisor.told(evolve(full(), index=Index(8)))
+            rig.supervisor.assign(evolve(full(), index=Index(8)))
         held = rig.fake.board.look(T1)
         assert held is not None
         assert HeldState.RUNNING is held.state
@@ -376,17 +376,17 @@ async def test_a_manager_that_lags_is_not_believed(tmp_path: Path) -> None:
 
 async def test_a_new_manager_is_told_what_it_does_not_know(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         running = await rig.reaches(TaskState.RUNNING)
         rig.said.clear()
-        rig.supervisor.told(full(assignment(status=running)))
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment(status=running)))
+        rig.supervisor.assign(full(assignment()))
         assert [(T1, running)] == rig.said
 
 
 async def test_an_ended_supervisor_leaves_everything_running(tmp_path: Path) -> None:
     async with Rig(tmp_path).running() as rig:
-        rig.supervisor.told(full(assignment()))
+        rig.supervisor.assign(full(assignment()))
         await rig.reaches(TaskState.RUNNING)
     assert 0 == rig.count("stop") + rig.count("kill")
     assert (tmp_path / "state.cbor").stat().st_mode & 0o077 == 0

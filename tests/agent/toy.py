@@ -36,7 +36,7 @@ class Toy:
         self.stubborn = False
 
     def tell(self, change: AssignmentChange) -> None:
-        self.records = plan.told(self.records, change, self.now_ms)
+        self.records = plan.assigned(self.records, change, self.now_ms)
         self.records = {i: evolve(record, looked=True) for i, record in self.records.items()}
 
     def find(self, held: Held) -> None:

@@ -68,5 +68,5 @@ async def test_ended_tasks_do_not_count_against_the_limit_of_followed_ones(monke
     tasks += [builders.task(WEB, n, N1) for n in slots]
     async with streaming(monkeypatch, "stdout=1&follow=1", tasks) as frames:
         await until(lambda: len(frames) == len(tasks))
-    told = "meshswarm: no log of this task: 48 tasks are followed, the limit\n"
-    assert [told] == [text for stream, text in frames if stream == 2]
+    reported = "meshswarm: no log of this task: 48 tasks are followed, the limit\n"
+    assert [reported] == [text for stream, text in frames if stream == 2]

@@ -163,8 +163,8 @@ async def test_a_session_expires_although_the_log_stands_still(tmp_path, monkeyp
         leader = await cluster.leads()
         await http.get(await login_path(leader, "anna"))
         assert 200 == (await http.get("/ui/who")).status_code
-        later_ms = leader.seat.proposals.log_time_ms() + SESSION_MS
-        monkeypatch.setattr(leader.seat.proposals, "log_time_ms", lambda: later_ms)
+        later_ms = leader.manager_node.proposals.log_time_ms() + SESSION_MS
+        monkeypatch.setattr(leader.manager_node.proposals, "log_time_ms", lambda: later_ms)
         assert 401 == (await http.get("/ui/who")).status_code
 
 

@@ -34,7 +34,7 @@ async def status(address: str, context: ssl.SSLContext, path: str = "/ui/", **mo
 
 async def certificate_of_ops(cluster: Managers, folder: Path) -> Path:
     leader = await cluster.leads()
-    await until(lambda: OPS_PEER.id in leader.seat.driver.hub.view.members)
+    await until(lambda: OPS_PEER.id in leader.manager_node.driver.feed.view.members)
     assert 0 == await cluster.command("client", "certificate", "ops", str(folder))
     return folder / "ca.pem"
 
@@ -95,7 +95,7 @@ async def test_a_signed_certificate_that_is_no_credential_opens_nothing(tmp_path
     address, key = free_address(), new_key()
     async with managers(tmp_path, count=1, clients=(OPS_PEER,)) as cluster:
         file = await certificate_of_ops(cluster, tmp_path / "real")
-        authority = await cluster.members[0].seat.http_access.authority()
+        authority = await cluster.members[0].manager_node.http_access.authority()
         (tmp_path / "cert.pem").write_bytes(authority.for_client("ops", public_pem(key)))
         (tmp_path / "key.pem").write_bytes(private_pem(key))
         async with serving(cluster.members[0], listen=address):

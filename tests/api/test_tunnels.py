@@ -45,7 +45,7 @@ async def viewer_of(cluster: Managers) -> AsyncIterator[Client]:
 
 
 @asynccontextmanager
-async def forwarded(client: Client, told: list[str]) -> AsyncIterator[httpx2.AsyncClient]:
+async def forwarded(client: Client, reported: list[str]) -> AsyncIterator[httpx2.AsyncClient]:
     with listening() as listener:
         base = f"http://127.0.0.1:{listener.getsockname()[1]}"
         async with (
@@ -54,7 +54,7 @@ async def forwarded(client: Client, told: list[str]) -> AsyncIterator[httpx2.Asy
                 base_url=base, headers={"origin": base}, trust_env=False, timeout=PATIENCE_S
             ) as http,
         ):
-            forwarding = tasks.create_task(Forwarder(client, told.append).serve(listener))
+            forwarding = tasks.create_task(Forwarder(client, reported.append).serve(listener))
             yield http
             forwarding.cancel()
 
@@ -62,13 +62,13 @@ async def forwarded(client: Client, told: list[str]) -> AsyncIterator[httpx2.Asy
 async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_path, monkeypatch):
     route = Route("/ui/echo", echo, methods=["GET", "POST"])
     monkeypatch.setattr(health, "ROUTES", (*health.ROUTES, route))
-    told: list[str] = []
+    reported: list[str] = []
     async with managers(tmp_path) as cluster:
         _, second, third = cluster.members  # the first one serves no HTTP
         async with (
             serving(third),
             viewer_of(cluster) as client,
-            forwarded(client, told) as http,
+            forwarded(client, reported) as http,
         ):
             link = await credential_calls.new_link(client)
             async with serving(second):
@@ -83,7 +83,7 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
                 await http.get("/ui/echo", headers={"connection": "close"})
                 await second.stop()
             assert "anna view" == (await http.get("/ui/echo")).text
-            assert [f"the dashboard comes from {name}" for name in ("n2", "n3")] == told
+            assert [f"the dashboard comes from {name}" for name in ("n2", "n3")] == reported
             await third.read()
             await credential_calls.end(client, client.member_id, [credential_calls.id_of(link)])
             await third.read()
@@ -91,18 +91,18 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
 
 
 async def test_a_manager_without_a_connection_is_tried_last(tmp_path, monkeypatch):
-    told: list[str] = []
+    reported: list[str] = []
     async with (
         managers(tmp_path) as cluster,
         serving(cluster.members[0]),
         serving(cluster.members[1]),
         viewer_of(cluster) as client,
-        forwarded(client, told) as http,
+        forwarded(client, reported) as http,
     ):
         monkeypatch.setattr(Link, "is_up", property(lambda link: link.peer.name == "n2"))
         assert 200 == (await http.get("/healthz")).status_code
         monkeypatch.undo()
-    assert ["the dashboard comes from n2"] == told
+    assert ["the dashboard comes from n2"] == reported
 
 
 @pytest.mark.browser

@@ -111,9 +111,9 @@ BAD: dict[str, tuple[str, list[Operation]]] = {
 @pytest.mark.parametrize("what", BAD)
 def test_a_history_that_cannot_be_true_is_found(what: str) -> None:
     verdict, history = BAD[what]
-    told = findings(history)
-    assert told
-    assert any(finding.startswith(verdict) for finding in told), told
+    reported = findings(history)
+    assert reported
+    assert any(finding.startswith(verdict) for finding in reported), reported
 
 
 SEEN_WITHOUT_INDEXES = [

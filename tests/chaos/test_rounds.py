@@ -49,20 +49,20 @@ def assert_busy(verdict: Verdict) -> None:
 async def test_a_planted_bug_is_found() -> None:
     """Managers that answer reads from their own view, cut in two; in three rounds at the most."""
     steps = (Step(number=0, at_s=1.0, for_s=5.0, kind="cut"),)
-    told: list[str] = []
+    reported: list[str] = []
     for seed in range(1, 4):
         settings = planned(seed, 6.5, ("cut",), 3).settings
         honest = Plan(
             seed=seed, seconds=6.5, kinds=("cut",), managers=3, steps=steps, settings=settings
         )
         verdict = await played(with_bug(honest, "local_reads"))
-        told += verdict.violations
+        reported += verdict.violations
         if verdict.kept is not None:
             assert (verdict.kept / "history-0.jsonl").exists(), "what shows it is kept"
             shutil.rmtree(verdict.kept)
-        if all(any(judge in one for one in told) for judge in BOTH_JUDGES):
+        if all(any(judge in one for one in reported) for judge in BOTH_JUDGES):
             return
-    pytest.fail(f"not found by both judges: {told}")
+    pytest.fail(f"not found by both judges: {reported}")
 
 
 def test_a_seed_is_a_schedule() -> None:

@@ -129,8 +129,8 @@ def test_a_new_passphrase_is_asked_for_twice_and_not_shown(tmp_path: Path) -> No
         status = 99
         try:
             os.chdir(tmp_path)
-            with Path("told").open("w") as told:
-                sys.stdout = sys.stderr = told
+            with Path("told").open("w") as reported:
+                sys.stdout = sys.stderr = reported
                 status = run("b", key="")
         finally:
             os._exit(status)

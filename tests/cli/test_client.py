@@ -72,13 +72,13 @@ async def test_commands_proposed_at_once_share_entries_and_have_outcomes_of_thei
                 return error.message
 
         asked = [tasks.create_task(outcome(n), name=f"command {n}") for n in range(200)]
-        told = [await task for task in asked]
-        for number, effects in enumerate(told):
+        reported = [await task for task in asked]
+        for number, effects in enumerate(reported):
             expected = ((f"c{number}", "created"),)
             assert effects == ("there is no config 'nosuch'" if number % 7 == 0 else expected)
         leader = await members.leads()
-        assert leader.seat is not None
-        assert leader.seat.driver.hub.view.index < 100
+        assert leader.manager_node is not None
+        assert leader.manager_node.driver.feed.view.index < 100
         row = await client.row(Table.CONFIGS, "c5")
         assert isinstance(row, Config)
         assert (b"5", None) == (row.data, await client.row(Table.CONFIGS, "c7"))
@@ -96,10 +96,10 @@ async def test_a_client_that_was_forgotten_is_told_so_and_goes_on(tmp_path: Path
     async with cluster(tmp_path) as (members, client):
         await client.propose(PutStack(spec=stack("one", web=1)))
         for member in members.members:
-            assert member.seat is not None
-            hub = member.seat.driver.hub
-            await until(lambda hub=hub: hub.view.clients)  # type: ignore[misc]
-            hub.view = evolve(hub.view, clients=Map(), forgotten_at=hub.view.index)
+            assert member.manager_node is not None
+            feed = member.manager_node.driver.feed
+            await until(lambda feed=feed: feed.view.clients)  # type: ignore[misc]
+            feed.view = evolve(feed.view, clients=Map(), forgotten_at=feed.view.index)
         with pytest.raises(SessionExpired, match="no longer remembers"):
             await client.propose(PutStack(spec=stack("two", web=1)))
         await client.propose(PutStack(spec=stack("three", web=1)))

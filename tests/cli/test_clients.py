@@ -110,6 +110,6 @@ def test_a_refused_change_of_nodes_names_those_that_were_carried_out(capsys: Cap
     ]
     client.view = then(client.view, ImportMembers(members=tuple(rows)))
     assert main(["node", "demote", "--no-wait", "n1", "n2"], client.connect) == 6
-    told = capsys.readouterr().err
-    assert "n1: to be worker" in told
-    assert "n2 is the only manager" in told
+    reported = capsys.readouterr().err
+    assert "n1: to be worker" in reported
+    assert "n2 is the only manager" in reported

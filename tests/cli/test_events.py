@@ -67,7 +67,7 @@ def shop() -> View:
     return with_task(view, WEB, 1, "n2", TaskState.RUNNING, started_at_ms=SINCE_MS + 400)
 
 
-def told(events: list[Event]) -> list[tuple[str, str, str]]:
+def reported(events: list[Event]) -> list[tuple[str, str, str]]:
     return [(event.kind, event.name, event.event) for event in events]
 
 
@@ -90,7 +90,7 @@ def test_rows_tell_the_past_in_order_and_why() -> None:
         ("task", f"{WEB}.1", "failed"),
         ("task", f"{WEB}.1", "created"),
         ("task", f"{WEB}.1", "running"),
-    ] == [event for event in told(events) if event[0] != "node"]
+    ] == [event for event in reported(events) if event[0] != "node"]
     (failed,) = [event for event in events if event.event == "failed"]
     assert (failed.at_ms, failed.node, failed.reason) == (SINCE_MS, "n1", "exited")
     assert str(failed).endswith("failed on n1: it ended with exit code 3")
@@ -124,8 +124,8 @@ def test_a_node_that_came_back_was_down_all_the_same() -> None:
     ):
         view = evolve(view, clock_ms=SINCE_MS + at_ms)
         view = then(view, SetNodeState(node_id=NodeId("idn1"), state=state, message="silent"))
-    told = [(e.event, e.at_ms - SINCE_MS) for e in past(view) if e.name == "n1"]
-    assert [("down", 1_000), ("down", 9_000)] == told
+    reported = [(e.event, e.at_ms - SINCE_MS) for e in past(view) if e.name == "n1"]
+    assert [("down", 1_000), ("down", 9_000)] == reported
 
 
 # --- the feed -------------------------------------------------------------------------------------
@@ -164,13 +164,15 @@ def test_a_tasks_life_is_told_as_it_goes() -> None:
         )
 
     sick = after(view, report(health=Health.UNHEALTHY, message="no answer"))
-    assert [("task", f"{WEB}.1", "unhealthy")] == told(sick)
+    assert [("task", f"{WEB}.1", "unhealthy")] == reported(sick)
     assert sick[0].message == "no answer"
     stopped = after(view, SetDesired(task_id=running.id, desired=DesiredState.SHUTDOWN))
-    assert [("task", f"{WEB}.1", "asked to stop")] == told(stopped)
-    assert [("task", f"{WEB}.1", "forgotten")] == told(after(view, ForgetTask(task_id=ended.id)))
+    assert [("task", f"{WEB}.1", "asked to stop")] == reported(stopped)
+    assert [("task", f"{WEB}.1", "forgotten")] == reported(
+        after(view, ForgetTask(task_id=ended.id))
+    )
     created = changes(view, with_task(view, WEB, 2, "n1", TaskState.PREPARING))
-    assert [("task", f"{WEB}.2", "created")] == told(created)
+    assert [("task", f"{WEB}.2", "created")] == reported(created)
     lost = after(view, report(state=TaskState.SHUTDOWN, since_ms=SINCE_MS + 9_000))
     assert [(SINCE_MS + 9_000, "shutdown")] == [(event.at_ms, event.event) for event in lost]
 
@@ -179,18 +181,18 @@ def test_changes_of_services_are_told_by_what_they_are() -> None:
     view = shop()
     row = view.find_service(WEB)
     scaled = after(view, ScaleService(service_id=row.id, replicas=4))
-    assert [("service", WEB, "scaled")] == told(scaled)
+    assert [("service", WEB, "scaled")] == reported(scaled)
     assert scaled[0].message == "from 1 to 4"
     labelled = after(view, PutService(spec=evolve(row.spec, labels={"a": "b"})))
-    assert [("service", WEB, "changed"), ("stack", "shop", "changed")] == told(labelled)
+    assert [("service", WEB, "changed"), ("stack", "shop", "changed")] == reported(labelled)
     other = evolve(row.spec, task=evolve(row.spec.task, command=("other",)))
     updated = after(view, PutService(spec=other))
     assert {("service", "changed"), ("rollout", "updating"), ("stack", "changed")} == {
         (event.kind, event.event) for event in updated
     }
-    assert ("service", WEB, "removed") in told(after(view, RemoveService(service_id=row.id)))
+    assert ("service", WEB, "removed") in reported(after(view, RemoveService(service_id=row.id)))
     new = after(view, PutService(spec=service("blog_web", 1)))
-    assert ("service", "blog_web", "created") in told(new)
+    assert ("service", "blog_web", "created") in reported(new)
 
 
 def test_what_happens_at_one_moment_is_told_cause_before_effect() -> None:
@@ -207,8 +209,8 @@ def test_what_happens_at_one_moment_is_told_cause_before_effect() -> None:
     later = evolve(with_task(later, WEB, 1, "n1", TaskState.ASSIGNED), clock_ms=now_ms)
     events = changes(view, later)
     assert {now_ms} == {event.at_ms for event in events}
-    assert [("node", "n2", "down"), ("task", f"{WEB}.1", "lost")] == told(events)[:2]
-    assert ("task", f"{WEB}.1", "created") == told(events)[2]
+    assert [("node", "n2", "down"), ("task", f"{WEB}.1", "lost")] == reported(events)[:2]
+    assert ("task", f"{WEB}.1", "created") == reported(events)[2]
 
 
 def test_nodes_configs_and_stacks_have_events_too() -> None:
@@ -221,11 +223,11 @@ def test_nodes_configs_and_stacks_have_events_too() -> None:
     )
     assert {"availability drain", "labelled"} == {e.event for e in after(view, drained)}
     put = PutConfig(name="motd", data=b"hi")
-    assert [("config", "motd", "created")] == told(after(view, put))
-    assert [("config", "motd", "changed")] == told(
+    assert [("config", "motd", "created")] == reported(after(view, put))
+    assert [("config", "motd", "changed")] == reported(
         after(then(view, put), PutConfig(name="motd", data=b"ho"))
     )
-    assert ("node", "n3", "joined") in told(changes(view, cluster_of("n1", "n2", "n3")))
+    assert ("node", "n3", "joined") in reported(changes(view, cluster_of("n1", "n2", "n3")))
 
 
 def test_a_service_has_its_own_events_and_what_was_asked_for_it() -> None:

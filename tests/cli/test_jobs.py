@@ -43,7 +43,9 @@ def _job(completions: int = 3) -> ServiceSpec:
     return evolve(service("shop_migrate", completions), mode=Mode.REPLICATED_JOB)
 
 
-def _told(view: View, phase: RunPhase, completed: int, failed: int = 0, message: str = "") -> View:
+def _reported(
+    view: View, phase: RunPhase, completed: int, failed: int = 0, message: str = ""
+) -> View:
     """The view once the controllers have written this of the job's run."""
     row = view.service_named("shop_migrate")
     assert row is not None
@@ -65,7 +67,7 @@ def client() -> FakeClient:
     view = with_stack(cluster_of("n1"), StackSpec(name="shop", services=(_job(),)))
     view = with_task(view, "shop_migrate", 1, "n1", TaskState.COMPLETE)
     view = with_task(view, "shop_migrate", 2, "n1", TaskState.RUNNING)
-    return FakeClient(_told(view, RunPhase.RUNNING, 1))
+    return FakeClient(_reported(view, RunPhase.RUNNING, 1))
 
 
 def test_service_ls_says_how_many_are_complete(client: FakeClient, capsys: Capture) -> None:
@@ -104,7 +106,7 @@ def test_deploy_waits_until_a_job_is_complete(tmp_path: Path, capsys: Capture) -
         assert row is not None
         if not view.tasks_of(row.id):
             return with_task(view, "shop_migrate", 1, "n1", TaskState.COMPLETE)
-        return _told(view, RunPhase.COMPLETE, 1, message="1 of 1 slots are complete")
+        return _reported(view, RunPhase.COMPLETE, 1, message="1 of 1 slots are complete")
 
     client.on_change = step
     assert main(["deploy", str(file), "--name", "shop"], client.connect) == 0
@@ -119,7 +121,7 @@ def test_deploy_says_that_a_job_failed(tmp_path: Path, capsys: Capture) -> None:
     client = FakeClient(cluster_of("n1"))
     file = tmp_path / "compose.yml"
     file.write_text(COMPOSE)
-    client.on_change = lambda view: _told(view, RunPhase.FAILED, 0, 1, "1 of 1 slots failed")
+    client.on_change = lambda view: _reported(view, RunPhase.FAILED, 0, 1, "1 of 1 slots failed")
     assert main(["deploy", str(file), "--name", "shop"], client.connect) == 1
     assert capsys.readouterr().err.splitlines()[-2:] == [
         "error: job shop_migrate failed: 1 of 1 slots failed",
@@ -228,8 +230,8 @@ def test_jobs_and_their_runs_are_filtered_and_watched(capsys: Capture) -> None:
 
     client.on_change = change
     assert main([*history, "--watch", "-o", "json"], client.connect) == 130
-    told = [json.loads(line)["number"] for line in capsys.readouterr().out.splitlines()]
-    assert [2, 1, 4, 3] == told
+    reported = [json.loads(line)["number"] for line in capsys.readouterr().out.splitlines()]
+    assert [2, 1, 4, 3] == reported
 
 
 def test_job_run_waits_until_it_is_complete_or_says_that_it_failed(capsys: Capture) -> None:
@@ -329,10 +331,10 @@ def test_a_job_is_removed_with_its_runs(capsys: Capture) -> None:
 def test_why_takes_jobs_and_runs(capsys: Capture) -> None:
     client = _under_way()
     assert main(["why", "shop_backup"], client.connect) == 0
-    told = capsys.readouterr().out.splitlines()
-    assert told[0].startswith("job shop_backup fires at `*/5 * * * *` in Europe/Paris")
-    assert "run 1 is under way as well" in told
-    assert "0 of 1 slots of the job shop_backup-2 are complete; 1 runs" in told
+    reported = capsys.readouterr().out.splitlines()
+    assert reported[0].startswith("job shop_backup fires at `*/5 * * * *` in Europe/Paris")
+    assert "run 1 is under way as well" in reported
+    assert "0 of 1 slots of the job shop_backup-2 are complete; 1 runs" in reported
     assert main(["why", "shop_backup", "-o", "json"], client.connect) == 0
     document = json.loads(capsys.readouterr().out)
     assert ("shop_backup", "shop_backup-2") == (document["job"], document["run"]["service"])

@@ -91,7 +91,7 @@ def test_people_read_what_is_there_what_may_be_missing_and_what_will_happen() ->
 
 
 def test_programs_read_the_same() -> None:
-    told = document(outlook(silent("n2"), answer("n3", last_index=Index(3))), is_done=False)
+    reported = document(outlook(silent("n2"), answer("n3", last_index=Index(3))), is_done=False)
     assert {
         "manager": "n1",
         "index": 100,
@@ -99,4 +99,4 @@ def test_programs_read_the_same() -> None:
         "voters": ["n1", "n2", "n3"],
         "lost": ["n2"],
         "recovered": False,
-    }.items() <= told.items()
+    }.items() <= reported.items()

@@ -113,7 +113,7 @@ def test_the_environment_overrides_the_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("section", ["raft", "liveness", "store"])
-def test_every_setting_of_the_seat_reaches_it(tmp_path: Path, section: str) -> None:
+def test_every_setting_of_a_manager_reaches_it(tmp_path: Path, section: str) -> None:
     usual = load(tmp_path, LEAST)
     values = attrs.asdict(getattr(usual, section))
     values.pop("shallow_sleep", None)  # accepted without effect
@@ -207,8 +207,8 @@ def test_a_log_entry_holds_what_a_client_sends_together(tmp_path: Path) -> None:
     assert (
         load(tmp_path, f"{LEAST}[raft]\nmax_append_bytes = {least}").raft.max_append_bytes == least
     )
-    (told,) = faults(tmp_path, f"{LEAST}[raft]\nmax_append_bytes = {least - 1}")
-    assert f"must be >= {least}" in told
+    (reported,) = faults(tmp_path, f"{LEAST}[raft]\nmax_append_bytes = {least - 1}")
+    assert f"must be >= {least}" in reported
 
 
 def test_the_node_must_be_one_of_the_peers(tmp_path: Path) -> None:

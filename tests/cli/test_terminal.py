@@ -42,12 +42,12 @@ def test_the_size_is_the_terminals_or_the_usual_one(pair: tuple[int, int], tmp_p
 
 
 async def test_a_change_of_size_is_told() -> None:
-    told = []
-    with terminal.on_resize(lambda: told.append("changed")):
+    reported = []
+    with terminal.on_resize(lambda: reported.append("changed")):
         os.kill(os.getpid(), signal.SIGWINCH)
         async for _ in terminal.typed(_empty()):
             raise AssertionError("there is nothing to read")
-    assert ["changed"] == told
+    assert ["changed"] == reported
 
 
 def _empty() -> int:

@@ -202,9 +202,9 @@ async def test_another_format_is_refused_not_called_damage(
     with monkeypatch.context() as patch:
         patch.setattr("meshswarm.cluster.journal.records.FORMAT", FORMAT + 1)
         await open_journal(tmp_path)[0].close()
-    told = f"has format {FORMAT + 1}, this version knows {PLAIN_FORMAT} to {FORMAT}"
+    reported = f"has format {FORMAT + 1}, this version knows {PLAIN_FORMAT} to {FORMAT}"
     before = files(tmp_path)
-    with pytest.raises(Conflict, match=told):
+    with pytest.raises(Conflict, match=reported):
         open_journal(tmp_path)
     assert before == files(tmp_path)
 

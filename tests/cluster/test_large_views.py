@@ -39,11 +39,11 @@ async def test_many_tasks_are_streamed_to_clients_that_can_take_a_stream(tmp_pat
     monkeypatch.setattr(rpc_handlers, "MAX_READ_TASKS", 5)
     async with managers(tmp_path, 1, clients=(OPS_PEER,)) as cluster:
         leader = await cluster.leads()
-        hub = leader.seat.driver.hub
+        feed = leader.manager_node.driver.feed
         await leader.propose(PutService(spec=evolve(idle_service("web").spec, replicas=11)))
-        await until(lambda: len(hub.view.tasks) == 11)
+        await until(lambda: len(feed.view.tasks) == 11)
         async with connected(OPS, name="ops", managers=cluster.peers()) as client:
-            assert set((await client.read(Table.TASKS)).tasks) == set(hub.view.tasks)
+            assert set((await client.read(Table.TASKS)).tasks) == set(feed.view.tasks)
             new = await client.call(Lane.DATA, "read", {"tables": ["tasks"], "can_stream": True})
             assert (new.body, new.payloads) == ({"stream": True}, ())
             old = await client.call(Lane.DATA, "read", {"tables": ["tasks"]})

@@ -45,22 +45,37 @@ def _others(cluster: Managers, manager: Manager) -> list[Manager]:
 async def test_a_command_given_to_any_manager_is_seen_by_all(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, _):
         for member in cluster.members:
-            assert member.seat is not None
+            assert member.manager_node is not None
             await member.propose(idle_service(f"at-{member.name}"))
         for member in cluster.members:
-            assert member.seat is not None
+            assert member.manager_node is not None
             view = await member.read()
             assert ["at-n1", "at-n2", "at-n3"] == [s.spec.name for s in view.sorted_services()]
 
 
 async def test_managers_that_applied_the_same_hold_equal_bytes(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         for number in range(20):
             await leader.propose(idle_service(f"s{number}"))
-        seats = [member.seat for member in cluster.members]
-        await until(lambda: len({seat.driver.hub.view.index for seat in seats if seat}) == 1)
-        states = {encode_view(seat.driver.hub.view) for seat in seats if seat}
+        manager_nodes = [member.manager_node for member in cluster.members]
+        await until(
+            lambda: (
+                len(
+                    {
+                        manager_node.driver.feed.view.index
+                        for manager_node in manager_nodes
+                        if manager_node
+                    }
+                )
+                == 1
+            )
+        )
+        states = {
+            encode_view(manager_node.driver.feed.view)
+            for manager_node in manager_nodes
+            if manager_node
+        }
         assert len(states) == 1
 
 
@@ -75,36 +90,42 @@ async def test_each_manager_works_each_entry_out_once(
 
     monkeypatch.setattr("meshswarm.cluster.consensus.early_apply.apply", counting)
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         for number in range(20):
             await leader.propose(idle_service(f"s{number}"))
-        seats = [member.seat for member in cluster.members if member.seat is not None]
-        await until(lambda: len({seat.driver.hub.view.index for seat in seats}) == 1)
+        manager_nodes = [
+            member.manager_node for member in cluster.members if member.manager_node is not None
+        ]
+        await until(
+            lambda: (
+                len({manager_node.driver.feed.view.index for manager_node in manager_nodes}) == 1
+            )
+        )
     assert 20 <= list(worked_out.values()).count(3)
     assert {1, 3} >= set(worked_out.values()), "once where a leader was deposed meanwhile"
 
 
 async def test_what_a_leader_foresees_nobody_sees(tmp_path: Path) -> None:
     async with _led(tmp_path) as (_, leader):
-        assert leader.seat is not None
-        driver = leader.seat.driver
+        assert leader.manager_node is not None
+        driver = leader.manager_node.driver
         await leader.propose(idle_service("before"))
         driver._send = lambda message: True  # its appends go nowhere
-        await until(lambda: "Leader" == leader.role and leader.seat is not None)
-        view = driver.hub.view
+        await until(lambda: "Leader" == leader.role and leader.manager_node is not None)
+        view = driver.feed.view
         command = encode_command(idle_service("alone"))
         entry = LogEntry(at_ms=view.clock_ms, by="test", request=None, command=command)
         driver.propose(entry.encoded(), lambda _: None)
         driver.end_turn()
         assert driver.core.status().last_index > driver.core.commit
-        assert view is driver.hub.view
+        assert view is driver.feed.view
         assert ["before"] == [service.spec.name for service in view.sorted_services()]
 
 
 async def test_a_refusal_reaches_whoever_asked_through_a_follower(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
         follower = _others(cluster, leader)[0]
-        assert follower.seat is not None
+        assert follower.manager_node is not None
         with pytest.raises(NotFound, match="no service"):
             await follower.propose(RemoveService(service_id=ServiceId("nope")))
 
@@ -131,15 +152,15 @@ async def test_an_agent_speaks_of_its_own_node_and_of_nothing_else(
 
 async def test_what_was_acknowledged_survives_the_leader(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(idle_service("kept"))
         await leader.stop()
         heir = await cluster.leads(not_=leader)
-        assert heir.seat is not None
+        assert heir.manager_node is not None
         assert (await heir.read()).service_named("kept") is not None
         leader.start()
         await until(lambda: leader.follows)
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         assert (await leader.read()).service_named("kept") is not None
 
 
@@ -147,23 +168,23 @@ async def test_a_command_under_way_to_a_dead_leader_goes_to_the_next_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with _led(tmp_path) as (cluster, leader), asyncio.TaskGroup() as tasks:
-        seat = _others(cluster, leader)[0].seat
-        assert seat is not None
-        assert leader.seat is not None
+        manager_node = _others(cluster, leader)[0].manager_node
+        assert manager_node is not None
+        assert leader.manager_node is not None
         has_it = asyncio.Event()
 
         async def never_answer(*_: object) -> None:
             has_it.set()
             await asyncio.Event().wait()
 
-        monkeypatch.setattr(leader.seat.proposals, "append", never_answer)
+        monkeypatch.setattr(leader.manager_node.proposals, "append", never_answer)
         request = Request(client=ClientId("c"), sequence=1)
-        submit = seat.proposals.submit(encode_command(idle_service("late")), request, "c")
+        submit = manager_node.proposals.submit(encode_command(idle_service("late")), request, "c")
         under_way = tasks.create_task(submit, name="the command")
         await has_it.wait()
         await leader.stop()
         assert (await under_way).error is None
-        assert (await seat.proposals.read()).service_named("late") is not None
+        assert (await manager_node.proposals.read()).service_named("late") is not None
 
 
 async def test_a_manager_whose_journal_is_damaged_is_repaired_by_its_peers(
@@ -171,7 +192,7 @@ async def test_a_manager_whose_journal_is_damaged_is_repaired_by_its_peers(
 ) -> None:
     async with _led(tmp_path) as (cluster, leader):
         hurt = _others(cluster, leader)[0]
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         for number in range(20):
             await leader.propose(idle_service(f"s{number}"))
         await hurt.stop()
@@ -179,9 +200,9 @@ async def test_a_manager_whose_journal_is_damaged_is_repaired_by_its_peers(
         hurt.start()
         await until(lambda: "the log is not complete" in caplog.text)
         await until(lambda: "voting again" in caplog.text)
-        assert hurt.seat is not None
+        assert hurt.manager_node is not None
         assert len((await hurt.read()).services) == 20
-        assert hurt.seat.status()["journal"]["damage"] is None
+        assert hurt.manager_node.status()["journal"]["damage"] is None
         # It counts again: with the third one gone, the two make a majority.
         third = next(m for m in cluster.members if m not in (hurt, leader))
         await third.stop()
@@ -192,7 +213,7 @@ async def test_a_wiped_manager_does_not_outvote_what_it_acknowledged(tmp_path: P
     async with _led(tmp_path) as (cluster, leader):
         behind, wiped = _others(cluster, leader)
         await behind.stop()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(idle_service("acknowledged"))
         await leader.stop()
         await wiped.stop()
@@ -204,10 +225,10 @@ async def test_a_wiped_manager_does_not_outvote_what_it_acknowledged(tmp_path: P
         leader.start()
         again = await cluster.leads()
         assert again is leader
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await until(lambda: wiped.follows and behind.follows)
         for member in cluster.members:
-            assert member.seat is not None
+            assert member.manager_node is not None
             view = await member.read()
             assert view.service_named("acknowledged") is not None
 
@@ -217,28 +238,28 @@ async def test_a_broken_invariant_ends_the_node(
 ) -> None:
     async with _led(tmp_path) as (cluster, leader):
         victim = _others(cluster, leader)[0]
-        assert victim.seat is not None
+        assert victim.manager_node is not None
 
         def broken(_: RaftCore, message: Message) -> None:
             raise AssertionError(f"4 is not 5 at {message.to}")
 
-        core = victim.seat.driver.core
+        core = victim.manager_node.driver.core
         monkeypatch.setattr(core, "step", MethodType(broken, core))
-        await until(lambda: victim.seat is None)
+        await until(lambda: victim.manager_node is None)
         assert isinstance(victim.failure, ExceptionGroup)
         assert "4 is not 5" in str(victim.failure.exceptions[0])
 
 
 async def test_everything_survives_a_restart_of_all(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(idle_service("kept"))
         for member in cluster.members:
             await member.stop()
         for member in cluster.members:
             member.start()
         again = await cluster.leads()
-        assert again.seat is not None
+        assert again.manager_node is not None
         assert (await again.read()).service_named("kept") is not None
 
 
@@ -254,9 +275,9 @@ async def test_a_new_cluster_waits_for_all_its_managers_and_says_for_whom(
         for member in present:
             member.start()
         await until(lambda: all(member.role == Role.DISCONNECTED.value for member in present))
-        assert present[0].seat is not None
+        assert present[0].manager_node is not None
         with pytest.raises(Unavailable, match=f"needs all.*{absent.name} is not reachable"):
-            await present[0].seat.proposals.read()
+            await present[0].manager_node.proposals.read()
         absent.start()
         await cluster.leads()
 
@@ -266,11 +287,11 @@ async def test_without_a_quorum_a_manager_is_disconnected_and_refuses(tmp_path: 
         for other in _others(cluster, leader):
             await other.stop()
         await until(lambda: leader.role == Role.DISCONNECTED.value)
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         with pytest.raises(Unavailable, match="reaches no quorum"):
-            await leader.seat.proposals.propose(idle_service("lost"))
+            await leader.manager_node.proposals.propose(idle_service("lost"))
         with pytest.raises(Unavailable, match="reaches no quorum"):
-            await leader.seat.proposals.read()
+            await leader.manager_node.proposals.read()
         for other in _others(cluster, leader):
             other.start()
         await cluster.leads()
@@ -280,23 +301,23 @@ async def test_without_a_quorum_a_manager_is_disconnected_and_refuses(tmp_path: 
 async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
         heir, asked = _others(cluster, leader)
-        assert asked.seat is not None
-        led_by, term = await asked.seat.proposals.hand_over(heir.keys.id)
+        assert asked.manager_node is not None
+        led_by, term = await asked.manager_node.proposals.hand_over(heir.keys.id)
         assert heir.keys.id == led_by
         assert term > 1
         await until(lambda: cluster.leader is heir)
         with pytest.raises(Invalid, match="only managers"):
-            await asked.seat.proposals.hand_over(NodeId("stranger"))
+            await asked.manager_node.proposals.hand_over(NodeId("stranger"))
 
 
 async def test_leadership_is_not_handed_to_a_manager_that_is_gone(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
         gone, asked = _others(cluster, leader)
         await gone.stop()
-        assert asked.seat is not None
+        assert asked.manager_node is not None
         with pytest.raises(Conflict, match=f"{gone.name} did not take leadership over"):
-            await asked.seat.proposals.hand_over(gone.keys.id)
-        assert leader.seat is not None
+            await asked.manager_node.proposals.hand_over(gone.keys.id)
+        assert leader.manager_node is not None
         await leader.propose(idle_service("led"))
 
 
@@ -307,16 +328,18 @@ async def test_a_dead_leader_is_missed_by_its_connections_before_its_heartbeats(
         others = _others(cluster, leader)
         await until(lambda: all(member.follows for member in others))
         for member in others:
-            assert member.seat is not None
-            member.seat.driver.core._state.election_timeout = 1 << 30  # silence decides nothing
+            assert member.manager_node is not None
+            member.manager_node.driver.core._state.election_timeout = (
+                1 << 30
+            )  # silence decides nothing
         await leader.stop()
         assert await cluster.leads(not_=leader) in others
 
 
 async def test_a_stopping_leader_hands_over(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
-        await leader.seat.leave_leadership(2.0)
+        assert leader.manager_node is not None
+        await leader.manager_node.leave_leadership(2.0)
         assert (await cluster.leads(not_=leader)) is not leader
 
 
@@ -324,12 +347,12 @@ async def test_a_repeated_request_is_carried_out_once(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
         request = Request(client=ClientId("c"), sequence=1)
         command = encode_command(idle_service("once"))
-        first, *rest = [member.seat for member in (leader, *_others(cluster, leader))]
+        first, *rest = [member.manager_node for member in (leader, *_others(cluster, leader))]
         assert first is not None
         outcome = await first.proposals.submit(command, request, "c")
-        for seat in rest:
-            assert seat is not None
-            assert outcome == await seat.proposals.submit(command, request, "c")
+        for manager_node in rest:
+            assert manager_node is not None
+            assert outcome == await manager_node.proposals.submit(command, request, "c")
 
 
 async def test_a_lagging_manager_is_caught_up_by_a_snapshot(tmp_path: Path) -> None:
@@ -338,14 +361,14 @@ async def test_a_lagging_manager_is_caught_up_by_a_snapshot(tmp_path: Path) -> N
         leader = await cluster.leads()
         sleeper = _others(cluster, leader)[0]
         await sleeper.stop()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         for number in range(250):
             await leader.propose(idle_service(f"s{number % 7}-{number}"))
-        seat = leader.seat
-        await until(lambda: seat.driver.core.status().first_index > 50)
+        manager_node = leader.manager_node
+        await until(lambda: manager_node.driver.core.status().first_index > 50)
         sleeper.start()
         await until(lambda: sleeper.follows)
-        assert sleeper.seat is not None
+        assert sleeper.manager_node is not None
         view = await sleeper.read()
         assert len(view.services) == 250
         await leader.propose(idle_service("after"))
@@ -355,10 +378,10 @@ async def test_a_lagging_manager_is_caught_up_by_a_snapshot(tmp_path: Path) -> N
 async def test_what_a_peer_says_to_a_manager_that_has_stopped_is_not_taken_in(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The mesh outlives the seat by a moment; a vote then would be a write to a closed journal."""
+    """The mesh outlives the manager by a moment. A vote then would write to a closed journal."""
     async with _led(tmp_path) as (cluster, leader):
-        assert leader.seat is not None
-        driver = leader.seat.driver
+        assert leader.manager_node is not None
+        driver = leader.manager_node.driver
         term = driver.core.status().term
         await leader.stop()
         late = RequestVote(

@@ -41,8 +41,8 @@ def test_the_largest_is_never_forgotten() -> None:
 
 
 def _status(manager: Manager) -> dict[str, object]:
-    assert manager.seat is not None
-    return manager.seat.status()
+    assert manager.manager_node is not None
+    return manager.manager_node.status()
 
 
 async def test_status_has_every_measure_under_the_name_that_clients_know(tmp_path: Path) -> None:
@@ -51,7 +51,7 @@ async def test_status_has_every_measure_under_the_name_that_clients_know(tmp_pat
         for name in ("a", "b", "c"):
             task = TaskSpec(runtime=RuntimeKind.PROCESS, command=("sleep", "9"))
             put = PutService(spec=ServiceSpec(name=name, replicas=0, task=task))
-            assert leader.seat is not None
+            assert leader.manager_node is not None
             await leader.propose(put)
         status = _status(leader)
         named = {field.name for field in attrs.fields(ManagerStatus)}
@@ -73,12 +73,12 @@ async def test_leader_changes_are_counted_by_those_who_see_them(tmp_path: Path) 
         others = [member for member in cluster.members if member is not leader]
         await until(lambda: all(member.follows for member in others))
         seen = [_changes(member) for member in others]
-        assert others[0].seat is not None
-        await others[0].seat.proposals.hand_over(others[0].keys.id)
+        assert others[0].manager_node is not None
+        await others[0].manager_node.proposals.hand_over(others[0].keys.id)
         await until(lambda: cluster.leader is others[0])
         await until(lambda: all(_changes(m) > n for m, n in zip(others, seen, strict=True)))
 
 
 def _changes(manager: Manager) -> int:
-    assert manager.seat is not None
-    return manager.seat.driver.metrics.leader_changes
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.metrics.leader_changes

@@ -15,7 +15,7 @@ async def test_lists_work_without_a_quorum_and_say_how_old_they_are(
 ) -> None:
     async with managers(tmp_path, clients=(OPS_PEER,)) as cluster:
         leader = await cluster.leads()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(idle_service("web"))
         for other in cluster.members:
             if other is not leader:
@@ -45,6 +45,6 @@ async def test_an_empty_disk_does_not_pass_for_an_empty_cluster(
         shutil.rmtree(tmp_path / "n1")
         wiped = cluster.members[0]
         wiped.start()
-        await until(lambda: wiped.seat is not None)
+        await until(lambda: wiped.manager_node is not None)
         assert 7 == await cluster.command("service", "ls", "--stale")
         assert "n1 has no data yet" in capsys.readouterr().err

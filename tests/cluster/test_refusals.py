@@ -114,8 +114,8 @@ def standings(cluster: Managers) -> dict[str, tuple[object, ...]]:
 
 def status_of(manager: Manager) -> dict[str, Any]:
     """The row of this manager in `cluster status -o json`."""
-    assert manager.seat is not None
-    return manager.seat.status()
+    assert manager.manager_node is not None
+    return manager.manager_node.status()
 
 
 @asynccontextmanager
@@ -162,9 +162,9 @@ async def is_denied(link: Link, method: str, body: object = None, *, streams: bo
 
 async def test_each_role_may_use_the_calls_and_streams_of_the_table(tmp_path: Path) -> None:
     async with undisturbed(tmp_path) as (_, leader):
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         assert leader.endpoint is not None
-        Autoscaler(leader.seat, leader.endpoint, [])  # as `node` does; it registers a call
+        Autoscaler(leader.manager_node, leader.endpoint, [])  # as `node` does; it registers a call
         verbs = verbs_of(leader, lambda roles: PeerRole.CLIENT in roles)
         assert NEEDS.keys() - {"unlock"} == {name for name, _ in verbs}, "a locked one unlocks"
         refused = 0
@@ -299,7 +299,7 @@ async def test_nobody_uses_what_is_for_others(tmp_path: Path, role: PeerRole) ->
 
 
 async def propose(manager: Manager, *commands: Command) -> None:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     for command in commands:
         await manager.propose(command)
 
@@ -360,7 +360,7 @@ async def test_a_removed_node_and_a_removed_client_are_cut_off(tmp_path: Path) -
             watch = client.watch(Table.CONFIGS)
             await anext(watch)
             assert not await is_denied(link, "status")
-            await until(lambda: gone.issubset(leader.seat.driver.hub.view.members))
+            await until(lambda: gone.issubset(leader.manager_node.driver.feed.view.members))
             # A valid token lets unknown keys connect, but not removed ones.
             await propose(leader, JoinToken.new(peers).command(NodeRole.WORKER))
             await propose(leader, *(RemoveMember(member_id=one) for one in gone))

@@ -126,8 +126,8 @@ async def test_a_manager_opens_the_secrets_of_every_release(release, manager, tm
     view = _applied(restored)
     await restored.journal.close()
     pair = keys.load(tmp_path / "node.key")
-    vault = SecretEncryption(pair, lambda: (manager,), lambda: view, None, None, lambda: False)
-    assert vault.opened(view.secrets["token"]) == b"new"
+    encryption = SecretEncryption(pair, lambda: (manager,), lambda: view, None, None, lambda: False)
+    assert encryption.opened(view.secrets["token"]) == b"new"
 
 
 def test_an_agent_remembers_the_tasks_of_every_release(release, tmp_path):

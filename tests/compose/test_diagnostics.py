@@ -7,9 +7,9 @@ from meshswarm.errors import Invalid
 
 
 def details(report):
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         report.raise_faults()
-    return list(told.value.details)
+    return list(reported.value.details)
 
 
 def test_a_fault_that_repeats_is_told_once_with_all_its_places():
@@ -47,15 +47,15 @@ def test_very_many_places_are_counted():
     report = Report("compose.yml")
     for line in range(1, MAX_LINES + 6):
         report.fault(line, "services.web.foo", "unknown key")
-    (told,) = details(report)
-    assert f"{MAX_LINES} and 5 more: services.web.foo" in told
+    (reported,) = details(report)
+    assert f"{MAX_LINES} and 5 more: services.web.foo" in reported
 
 
 def test_services_that_share_an_anchor_have_one_error_together():
     report = Report("compose.yml")
     for service in ("a", "b"):
         report.fault(2, f"services.{service}.foo", "unknown key")
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         report.raise_faults()
-    assert told.value.message == "compose.yml has an error"
-    assert len(told.value.details) == 1
+    assert reported.value.message == "compose.yml has an error"
+    assert len(reported.value.details) == 1

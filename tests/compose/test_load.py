@@ -191,7 +191,7 @@ def test_every_supported_attribute_reaches_the_model() -> None:
     assert () == result.warnings
 
 
-def told(text: str, **options: Any) -> tuple[str, ...]:
+def reported(text: str, **options: Any) -> tuple[str, ...]:
     """The faults of `text`."""
     with pytest.raises(Invalid) as error:
         loaded(text, **options)
@@ -208,8 +208,8 @@ def all_at_once(text: str) -> str:
     ("name", "run"),
     [
         ("all_at_once.txt", all_at_once),
-        ("service.txt", lambda body: "\n".join(told(in_service(body)))),
-        ("file.txt", lambda text: "\n".join(told(text))),
+        ("service.txt", lambda body: "\n".join(reported(in_service(body)))),
+        ("file.txt", lambda text: "\n".join(reported(text))),
     ],
 )
 def test_faults_are_told_in_these_words(name: str, run: Callable[[str], str]) -> None:
@@ -225,7 +225,7 @@ def test_faults_are_told_in_these_words(name: str, run: Callable[[str], str]) ->
 
 
 def test_a_directory_whose_name_no_program_can_take() -> None:
-    faults = told("services: {}", directory="/\udcff")
+    faults = reported("services: {}", directory="/\udcff")
     assert ("compose.yml: the name of its directory is not valid UTF-8",) == faults
 
 
@@ -235,7 +235,7 @@ def test_a_full_name_fits_into_a_dns_label() -> None:
         f"services.{long}: `p_{long}` is longer than 63 characters; "
         "shorten the name of the service, or that of the stack with -p NAME"
     )
-    assert (f"compose.yml:1: {expected}",) == told(f"services: {{{long}: {{image: x}}}}")
+    assert (f"compose.yml:1: {expected}",) == reported(f"services: {{{long}: {{image: x}}}}")
 
 
 def test_many_faults_are_counted() -> None:
@@ -271,7 +271,7 @@ def test_the_stacks_name(given: str | None, text: str, directory: str, name: str
     ],
 )
 def test_wrong_names(given: str | None, text: str, expected: str) -> None:
-    (fault,) = told(text, name=given, directory="/")
+    (fault,) = reported(text, name=given, directory="/")
     assert fault.startswith(f"compose.yml{expected}")
 
 
@@ -311,7 +311,7 @@ def test_a_name_alone_comes_from_the_process_then_from_dotenv_and_else_is_unset(
 
 
 def test_faults_in_files_of_variables_have_their_own_place() -> None:
-    faults = told(in_service("env_file: sub/e"), files={"sub/e": "A=1\nB='"})
+    faults = reported(in_service("env_file: sub/e"), files={"sub/e": "A=1\nB='"})
     assert ("sub/e:2: a value opens with ' and is never closed",) == faults
 
 
@@ -398,7 +398,7 @@ def test_a_host_port_of_a_process_cannot_be_mapped(port: str) -> None:
 
 
 def test_an_unknown_runtime() -> None:
-    (fault,) = told(in_service("x-meshswarm: {runtime: vm}"))
+    (fault,) = reported(in_service("x-meshswarm: {runtime: vm}"))
     assert fault.endswith("x-meshswarm.runtime: must be `docker` or `process`, not `vm`")
 
 

@@ -24,9 +24,9 @@ def visited(monkeypatch: pytest.MonkeyPatch) -> list[ServiceId]:
     """The services that were looked at, in order."""
     seen: list[ServiceId] = []
 
-    def counted(whatif: PassState, service_id: ServiceId) -> object:
+    def counted(state: PassState, service_id: ServiceId) -> object:
         seen.append(service_id)
-        return reconcile(whatif, service_id)
+        return reconcile(state, service_id)
 
     monkeypatch.setattr(decide_module, "reconcile", counted)
     return seen

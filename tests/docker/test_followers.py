@@ -15,7 +15,7 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.task import Task, TaskStatus
-from meshswarm.store.assignments import Told
+from meshswarm.store.assignments import SentAssignments
 from meshswarm.store.commands import Command, PutService, ReportTasks, TaskReport
 from tests.agent.assignments import NODE
 from tests.docker.ground import DockerGround
@@ -40,7 +40,7 @@ class Cluster:
         runtimes = {RuntimeKind.DOCKER: self.runtime}
         self._supervisor = Supervisor(runtimes, memory, self._say, store)
         self._view = view([evolve(node("n1"), id=NodeId(NODE))], services)
-        self._told = Told(NODE)
+        self._sent = SentAssignments(NODE)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator["Cluster"]:
@@ -77,7 +77,7 @@ class Cluster:
         return said
 
     async def _lead(self) -> None:
-        self._supervisor.told(self._told.all(self._view))
+        self._supervisor.assign(self._sent.all(self._view))
         while True:
             news, self._news = tuple(self._news), []
             if news:
@@ -86,8 +86,8 @@ class Cluster:
             decision = decided(self._view)
             if decision.commands:
                 self._view = carried_out(self._view, decision)
-            if (change := self._told.next(self._view, None)) is not None:
-                self._supervisor.told(change)
+            if (change := self._sent.next(self._view, None)) is not None:
+                self._supervisor.assign(change)
             await asyncio.sleep(0.05)
 
     def _say(self, task_id: TaskId, status: TaskStatus) -> None:

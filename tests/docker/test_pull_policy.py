@@ -47,7 +47,7 @@ async def test_a_pull_counts_until_the_image_is_too_old_again(
     runs = docker_task(pull_policy="daily")
     async with Node(engine, tmp_path).running(wanted(runs=runs)) as node:
         await node.says(TaskState.RUNNING)
-        node.supervisor.told(upsert(wanted("t2", runs=runs)))
+        node.supervisor.assign(upsert(wanted("t2", runs=runs)))
         await node.says(TaskState.RUNNING, task_id=T2)
     assert 1 == engine.count(PULL)
 

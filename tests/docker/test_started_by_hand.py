@@ -48,7 +48,7 @@ async def test_an_ended_container_cannot_be_started_by_hand(
         await node.says(TaskState.FAILED, Reason.EXITED)
         with pytest.raises(RuntimeError, match="may-start"):
             engine.containers[FIRST].start_by_hand()
-        node.supervisor.told(upsert(successor()))
+        node.supervisor.assign(upsert(successor()))
         await node.says(TaskState.RUNNING, task_id=T2)
         with pytest.raises(RuntimeError, match="may-start"):
             engine.containers[FIRST].start_by_hand()
@@ -82,7 +82,7 @@ async def test_what_was_restarted_meanwhile_ends_before_its_successor_starts(
         engine.cut_events()
         engine.hang("GET", "/events(?!.*until)")  # past events are told
         engine.containers[FIRST].start()
-        node.supervisor.told(upsert(successor()))
+        node.supervisor.assign(upsert(successor()))
         await node.says(TaskState.RUNNING, task_id=T2)
         assert is_over(engine.containers[FIRST])
         assert [] == engine.containers[SECOND].beside
@@ -110,7 +110,7 @@ async def test_what_is_started_beside_its_successor_is_killed_at_once(
         await node.says(TaskState.RUNNING)
         engine.containers[FIRST].end(1)
         await node.says(TaskState.FAILED, Reason.EXITED)
-        node.supervisor.told(upsert(successor()))
+        node.supervisor.assign(upsert(successor()))
         await node.says(TaskState.RUNNING, task_id=T2)
         engine.containers[FIRST].start_by_hand()
         await node.until(lambda: is_over(engine.containers[FIRST]))
@@ -126,7 +126,7 @@ async def test_a_slot_waits_while_nobody_knows_whether_its_last_container_runs(
         engine.containers[FIRST].end(1)
         await node.says(TaskState.FAILED, Reason.EXITED)
         engine.fail("GET", f"/containers/{engine.containers[FIRST].id}/json", 500, "server error")
-        node.supervisor.told(upsert(successor()))
+        node.supervisor.assign(upsert(successor()))
         status = await node.says(TaskState.STARTING, Reason.RUNTIME_UNAVAILABLE, T2)
         assert "the same slot has stopped" in status.message
         engine.release()
@@ -136,7 +136,7 @@ async def test_a_slot_waits_while_nobody_knows_whether_its_last_container_runs(
 async def test_both_tasks_of_a_start_first_step_run(engine: FakeEngine, tmp_path: Path) -> None:
     async with Node(engine, tmp_path).running(wanted()) as node:
         await node.says(TaskState.RUNNING)
-        node.supervisor.told(upsert(successor()))
+        node.supervisor.assign(upsert(successor()))
         await node.says(TaskState.RUNNING, task_id=T2)
         assert [FIRST] == engine.containers[SECOND].beside
         assert TaskId("t1") in node.supervisor.records

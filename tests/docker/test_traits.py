@@ -43,7 +43,7 @@ async def test_a_login_is_read_anew_for_each_pull(engine: FakeEngine, tmp_path: 
     async with Node(engine, tmp_path).running(wanted(image=FAR)) as node:
         await node.says(TaskState.RUNNING)
         write(tmp_path, auths={"registry.test": {"auth": "bWU6bmV3"}})
-        node.supervisor.told(upsert(wanted("t2", image="registry.test/db:1")))
+        node.supervisor.assign(upsert(wanted("t2", image="registry.test/db:1")))
         await node.says(TaskState.RUNNING, task_id=T2)
     assert ["old", "new"] == [login["password"] for login in engine.logins]
 
@@ -57,7 +57,7 @@ async def test_a_credential_helper_that_is_missing_harms_no_public_image(
         engine.pull = lambda image: [
             {"errorDetail": {"message": f"pull access denied for {image}"}}
         ]
-        node.supervisor.told(upsert(wanted("t2", image=FAR)))
+        node.supervisor.assign(upsert(wanted("t2", image=FAR)))
         status = await node.says(TaskState.REJECTED, Reason.IMAGE_NOT_FOUND, T2)
         assert "docker-credential-desktop is not installed on the node" in status.message
         assert "running" == engine.containers[NAME].state

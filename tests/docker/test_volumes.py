@@ -160,7 +160,7 @@ async def test_a_crash_costs_no_unnamed_volume(engine: FakeEngine, tmp_path: Pat
         assert (await node.says(TaskState.RUNNING)).has_unnamed_volumes
         engine.containers[FIRST].end(1)
         assert (await node.says(TaskState.FAILED, Reason.EXITED)).has_unnamed_volumes
-        node.supervisor.told(upsert(keeping("t2")))
+        node.supervisor.assign(upsert(keeping("t2")))
         await node.says(TaskState.RUNNING, task_id=T2)
         assert {"/data", "/declared"} == set(engine.containers[SECOND].volumes)
         assert engine.containers[FIRST].volumes == engine.containers[SECOND].volumes
@@ -174,7 +174,7 @@ async def test_a_named_volume_that_somebody_removed_is_missed(
     async with Node(engine, tmp_path).running(first) as node:
         assert "" == (await node.says(TaskState.RUNNING)).message
         del engine.containers[FIRST], engine.volumes["data-1"]
-        node.supervisor.told(upsert(evolve(again, kept_volumes=("data-{{.Task.Slot}}",))))
+        node.supervisor.assign(upsert(evolve(again, kept_volumes=("data-{{.Task.Slot}}",))))
         said = (await node.says(TaskState.RUNNING, task_id=T2)).message
         assert "the volume data-1 on node node-a was gone, and its data with it" in said
 
@@ -189,7 +189,7 @@ async def test_an_unnamed_volume_outlives_containers_that_were_cleared_away(
         await node.says(TaskState.FAILED, Reason.EXITED)
         volumes = engine.containers.pop(FIRST).volumes
         await node.until(lambda: node.runtime.board.look(T1) is None)
-        node.supervisor.told(upsert(keeping("t2")))
+        node.supervisor.assign(upsert(keeping("t2")))
         await node.says(TaskState.RUNNING, task_id=T2)
         assert volumes == engine.containers[SECOND].volumes
 
@@ -200,15 +200,15 @@ async def test_a_task_that_starts_first_has_a_volume_of_its_own(
     async with Node(engine, tmp_path).running(keeping()) as node:
         await node.says(TaskState.RUNNING)
         first = engine.containers[FIRST].volumes["/data"]
-        node.supervisor.told(upsert(keeping("t2")))
+        node.supervisor.assign(upsert(keeping("t2")))
         await node.says(TaskState.RUNNING, task_id=T2)
         second = engine.containers[SECOND].volumes["/data"]
         assert first != second
-        node.supervisor.told(upsert(desiring(keeping(), DesiredState.REMOVE)))
+        node.supervisor.assign(upsert(desiring(keeping(), DesiredState.REMOVE)))
         await node.until(lambda: [second] == list(engine.volumes))
         engine.containers[SECOND].end(1)
         await node.says(TaskState.FAILED, Reason.EXITED, T2)
-        node.supervisor.told(upsert(keeping("t3")))
+        node.supervisor.assign(upsert(keeping("t3")))
         await node.says(TaskState.RUNNING, task_id=TaskId("t3"))
         assert {"/data": second} == engine.containers["demo_web.1.t3"].volumes
 
@@ -221,7 +221,7 @@ async def test_unnamed_volumes_go_with_their_slot_and_named_ones_stay(
     async with Node(engine, tmp_path).running(task) as node:
         await node.says(TaskState.RUNNING)
         assert 2 == len(engine.volumes)
-        node.supervisor.told(gone("t1"))
+        node.supervisor.assign(gone("t1"))
         said = await node.says(TaskState.SHUTDOWN, Reason.NODE_RETURNED)
         assert said.message.endswith("its unnamed volumes went with it")
         await node.until(lambda: {} == engine.containers)

@@ -54,7 +54,7 @@ def asked(before: View, **question: object) -> Forecast:
     return forecast(before, Question(**fields), NOW_MS)  # type: ignore[arg-type]
 
 
-def told(found: Forecast, name: str = "web") -> ServiceForecast:
+def reported(found: Forecast, name: str = "web") -> ServiceForecast:
     [one] = [one for one in found.services if one.name == name]
     return one
 
@@ -68,7 +68,7 @@ def test_a_killed_nodes_task_moves_as_soon_as_the_node_counts_as_down() -> None:
     found = asked(view([A, B, C], [WEB], WEB_TASKS), killed=(C.id,))
     [lost_at] = [at for at, kind, _ in kinds(found) if kind == "lost"]
     assert 4_000 <= lost_at < 4_100
-    web = told(found)
+    web = reported(found)
     assert (Move(slot="web.3", from_node="c", to_node="a"),) == web.moved
     assert (3, 3, 3, 3) == (web.wanted_before, web.serving_before, web.wanted, web.serving)
     assert (0, False, (), False) == (web.longest_outage_ms, web.is_out, web.down, web.is_short)
@@ -80,10 +80,10 @@ def test_the_outage_begins_with_the_hosts_death_and_lasts_until_the_task_is_heal
     one = service("one", healthcheck=check)
     before = view([A, B, C], [one], [task(one, 1, C, health=Health.HEALTHY)])
     assumed = Assumptions(start_ms=3_000)
-    outage_ms = told(asked(before, killed=(C.id,), assumed=assumed), "one").longest_outage_ms
+    outage_ms = reported(asked(before, killed=(C.id,), assumed=assumed), "one").longest_outage_ms
     assert 14_000 <= outage_ms < 14_200
     assumed = Assumptions(start_ms=3_000, healthy_ms=500)
-    outage_ms = told(asked(before, killed=(C.id,), assumed=assumed), "one").longest_outage_ms
+    outage_ms = reported(asked(before, killed=(C.id,), assumed=assumed), "one").longest_outage_ms
     assert 7_500 <= outage_ms < 7_700
 
 
@@ -91,7 +91,7 @@ def test_what_stays_down_says_why_node_by_node() -> None:
     only_c = Constraint(key="node.hostname", comparison=Comparison.EQUAL, value="c")
     db = service("db", constraints=(only_c,))
     found = asked(view([A, B, C], [db], [task(db, 1, C)]), killed=(C.id,))
-    [down] = told(found, "db").down
+    [down] = reported(found, "db").down
     assert (
         Down(
             slot="db.1",
@@ -109,7 +109,10 @@ def test_what_stays_down_says_why_node_by_node() -> None:
         )
         == down
     )
-    assert (MINUTE_MS, True) == (told(found, "db").longest_outage_ms, told(found, "db").is_out)
+    assert (MINUTE_MS, True) == (
+        reported(found, "db").longest_outage_ms,
+        reported(found, "db").is_out,
+    )
 
 
 def test_without_a_quorum_nothing_is_replaced() -> None:
@@ -120,9 +123,9 @@ def test_without_a_quorum_nothing_is_replaced() -> None:
         (one.at_ms, one.kind) for one in found.timeline
     ]
     assert "1 of 3 managers are left, a quorum needs 2" in found.timeline[-1].message
-    assert ["web.2", "web.3"] == [down.slot for down in told(found).down]
-    assert {"unnoticed"} == {down.reason for down in told(found).down}
-    assert (1, MINUTE_MS) == (told(found).serving, told(found).longest_short_ms)
+    assert ["web.2", "web.3"] == [down.slot for down in reported(found).down]
+    assert {"unnoticed"} == {down.reason for down in reported(found).down}
+    assert (1, MINUTE_MS) == (reported(found).serving, reported(found).longest_short_ms)
 
 
 def test_the_leaders_death_costs_an_election_and_no_more() -> None:
@@ -130,19 +133,19 @@ def test_the_leaders_death_costs_an_election_and_no_more() -> None:
     found = asked(view([A, B, C], [WEB], WEB_TASKS), killed=(C.id,), managers=managers)
     [lost_at] = [at for at, kind, _ in kinds(found) if kind == "lost"]
     assert 6_000 <= lost_at < 6_100
-    assert 3 == told(found).serving
+    assert 3 == reported(found).serving
 
 
 def test_a_storm_is_told_as_such() -> None:
     found = asked(view([A, B, C], [WEB], WEB_TASKS), killed=(A.id, B.id, C.id))
-    assert {"node_down"} == {down.reason for down in told(found).down}
-    assert "the network has probably" in told(found).down[0].message
-    assert (0, True) == (told(found).serving, told(found).is_out)
+    assert {"node_down"} == {down.reason for down in reported(found).down}
+    assert "the network has probably" in reported(found).down[0].message
+    assert (0, True) == (reported(found).serving, reported(found).is_out)
 
 
 def test_draining_moves_without_an_outage_of_the_whole() -> None:
     drain = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
-    web = told(asked(view([A, B, C], [WEB], WEB_TASKS), commands=(drain,)))
+    web = reported(asked(view([A, B, C], [WEB], WEB_TASKS), commands=(drain,)))
     assert ["web.1"] == [move.slot for move in web.moved]
     assert {None, "b", "c"} >= {move.to_node for move in web.moved}
     assert (3, 0, ()) == (web.serving, web.longest_outage_ms, web.down)
@@ -153,7 +156,7 @@ def test_what_does_not_fit_is_told_slot_by_slot() -> None:
     big = service("web", replicas=3, reservations=node("x", cpus=2).description.resources)
     tasks = [task(big, slot, on) for slot, on in ((1, A), (2, B), (3, C))]
     small = [node(name, role=NodeRole.WORKER, cpus=3) for name in "abc"]
-    web = told(asked(view(small, [big], tasks), commands=(scale,)))
+    web = reported(asked(view(small, [big], tasks), commands=(scale,)))
     assert ["web.4", "web.5"] == [down.slot for down in web.down]
     assert {"a", "b", "c"} == set(web.down[0].refusals)
     assert (5, 3, True) == (web.wanted, web.serving, web.is_short)
@@ -175,8 +178,11 @@ def test_a_new_stack_is_rolled_out_as_its_policy_says() -> None:
     assert ["is updating", "is completed"] == [
         text.split("2 ")[1][:12].rstrip(":") for text in rolled
     ]
-    assert 0 == told(found, "shop_web").longest_short_ms
-    assert (0, 3) == (told(found, "shop_all").wanted_before, told(found, "shop_all").serving)
+    assert 0 == reported(found, "shop_web").longest_short_ms
+    assert (0, 3) == (
+        reported(found, "shop_all").wanted_before,
+        reported(found, "shop_all").serving,
+    )
 
 
 def test_a_refused_command_is_an_error_and_not_a_forecast() -> None:
@@ -194,7 +200,7 @@ def test_what_fails_now_fails_on() -> None:
     )
     before = view([A, B], [bad], [ended])
     drain = UpdateNode(node_id=B.id, availability=Availability.DRAIN)
-    one = told(asked(before, commands=(drain,)), "bad")
+    one = reported(asked(before, commands=(drain,)), "bad")
     [down] = one.down
     assert (True, "exited", 0) == (down.was_down, down.reason, one.serving)
     assert "restarted 2 times, its limit" in down.message
@@ -203,7 +209,7 @@ def test_what_fails_now_fails_on() -> None:
 def test_what_is_done_is_neither_down_nor_missed() -> None:
     job = service("job", restart=RestartPolicy(condition=RestartCondition.NONE))
     done = task(job, 1, C, TaskState.COMPLETE, reason=Reason.COMPLETED, exit_code=0, ran_ms=50)
-    one = told(asked(view([A, B, C], [job], [done]), killed=(C.id,)), "job")
+    one = reported(asked(view([A, B, C], [job], [done]), killed=(C.id,)), "job")
     assert (0, 0, (), False) == (one.wanted, one.longest_outage_ms, one.down, one.is_short)
 
 
@@ -211,7 +217,7 @@ def test_a_node_that_is_down_already_stays_so() -> None:
     dead = node("c", role=NodeRole.WORKER, state=NodeState.DOWN)
     found = asked(view([A, B, dead], [WEB], WEB_TASKS[:2]), killed=(dead.id,))
     assert "it is down already" in [one.message for one in found.timeline]
-    assert 3 == told(found).serving
+    assert 3 == reported(found).serving
 
 
 def test_a_task_on_its_way_and_one_being_stopped_go_on() -> None:
@@ -221,7 +227,7 @@ def test_a_task_on_its_way_and_one_being_stopped_go_on() -> None:
         task(WEB, 3, C, desired=DesiredState.SHUTDOWN),
     ]
     found = asked(view([A, B, C], [WEB], tasks), span_ms=MINUTE_MS)
-    assert (3, ()) == (told(found).serving, told(found).down)
+    assert (3, ()) == (reported(found).serving, reported(found).down)
 
 
 @pytest.mark.parametrize("phase", [RunPhase.COMPLETE, RunPhase.FAILED])
@@ -248,7 +254,7 @@ def test_only_rollouts_that_have_an_end_before_them_are_told() -> None:
         )
         before = view([A, B, C], [WEB], WEB_TASKS)
         before = evolve(before, rollouts=before.rollouts.set(WEB.id, row))
-        return told(asked(before, killed=(C.id,))).summary
+        return reported(asked(before, killed=(C.id,))).summary
 
     assert () == summary(RolloutPhase.ROLLED_BACK)
     headline, hint = summary(RolloutPhase.PAUSED)
@@ -274,7 +280,7 @@ def test_a_job_is_carried_on_elsewhere_and_takes_as_long_as_before() -> None:
     found = asked(view([A, B, C], [job], tasks), killed=(C.id,))
     ended = [(one.slot, one.node) for one in found.timeline if one.kind == "complete"]
     assert [("job.2", "b"), ("job.3", "a")] == sorted(ended)
-    one = told(found, "job")
+    one = reported(found, "job")
     assert (0, 0, ()) == (one.longest_outage_ms, one.longest_short_ms, one.down)
 
 

@@ -79,8 +79,8 @@ def raft_messages(data: bytes) -> None:
     except codec.Undecodable:
         return
     body, again = wire.pack(message)
-    told = decode(encode(Type.NOTIFY, 1, 1, 0, wire.KIND, body, again, LIMITS), LIMITS)
-    assert message == wire.unpack(told.body, told.payloads)
+    reported = decode(encode(Type.NOTIFY, 1, 1, 0, wire.KIND, body, again, LIMITS), LIMITS)
+    assert message == wire.unpack(reported.body, reported.payloads)
     numbers = [getattr(message, name) for name in _NUMBERS if hasattr(message, name)]
     if isinstance(message, AppendEntries):
         terms = [entry.term for entry in message.entries]

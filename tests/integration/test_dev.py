@@ -131,8 +131,8 @@ def test_losing_the_leader_costs_an_election(tmp_path: Path) -> None:
         (link,) = re.findall(r"^dashboard: (http://\S+)$", dev.greeting, re.MULTILINE)
         page = browser.get(link).raise_for_status().url
         assert f"docker -H unix://{dev.directory}/n1/state/docker.sock\n" in dev.greeting
-        told = dev.dev("kill", "leader", timeout_s=90)
-        assert "new leader" in told
+        reported = dev.dev("kill", "leader", timeout_s=90)
+        assert "new leader" in reported
         assert leader not in {dev.leader()}
         eventually(lambda: _settled(dev, 3))
         assert [200, 200] == [browser.get(one).status_code for one in (page, link)]
@@ -201,8 +201,8 @@ def test_commands_and_files_go_to_any_replica(tmp_path: Path) -> None:
         used = json.loads(dev.run("top", "-o", "json"))
         assert {"t_web.1", "t_web.2", "t_web.3"} == {row["name"] for row in used["tasks"]}
         assert all(row["memory_bytes"] > 0 for row in used["tasks"] + used["nodes"])
-        told = [json.loads(line) for line in dev.run("events", "-o", "json").splitlines()]
-        assert {"t_web.1", "t_web.2", "t_web.3"} <= {e["name"] for e in told if e["node"]}
+        reported = [json.loads(line) for line in dev.run("events", "-o", "json").splitlines()]
+        assert {"t_web.1", "t_web.2", "t_web.3"} <= {e["name"] for e in reported if e["node"]}
         assert "asked: put stack t" in dev.run("service", "events", "t_web")
         missing = dev.try_("cp", "t_web.1:/no/such/file", str(tmp_path))
         assert (1, True) == (missing.returncode, "/no/such/file" in missing.stderr)

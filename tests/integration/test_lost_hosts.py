@@ -36,8 +36,8 @@ class Nodes:
 
     def begins(self, name: str, *how: str) -> dict[str, str]:
         """Begin a cluster with this node; the tokens for further ones, by role."""
-        told = self.run(*how, "--name", "n1", *self._places(name))
-        manager, worker = re.findall(r"msj1-\S+", told)
+        reported = self.run(*how, "--name", "n1", *self._places(name))
+        manager, worker = re.findall(r"msj1-\S+", reported)
         return {"manager": manager, "worker": worker}
 
     def joins(self, name: str, token: str) -> None:
@@ -135,8 +135,8 @@ def test_a_survivor_goes_on_and_the_old_majority_gives_way(tmp_path: Path) -> No
         running = pids(nodes, "n1", "w1")
         assert len(running) == 2
         nodes.kill("n2", "n3", "n1")
-        told = nodes.recover("n1")
-        assert "lost          n2 and n3" in told
+        reported = nodes.recover("n1")
+        assert "lost          n2 and n3" in reported
 
         # The old majority returns while the recovered manager is away.
         for name in ("n2", "n3"):

@@ -68,7 +68,7 @@ def watched_processes() -> Iterator[ProcessList]:
         thread.join()
 
 
-def told(nodes: JoinedNodes, text: str, *arguments: str, exit_code: int = 0) -> str:
+def reported(nodes: JoinedNodes, text: str, *arguments: str, exit_code: int = 0) -> str:
     """Run a command with `text` as its standard input, and return all that it prints."""
     done = subprocess.run(
         command(*arguments),
@@ -118,12 +118,12 @@ def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(
         nodes.init("n1")
         nodes.leader()
         line = nodes.dev.run("cluster", "token", "create", "--uses", "1").split()[-1]
-        printed = [told(nodes, line, "node", "join", "-", *nodes.place("n2"))]
+        printed = [reported(nodes, line, "node", "join", "-", *nodes.place("n2"))]
         nodes.start("n2")
         again = ["node", "join", "-", *nodes.place("n3")]
-        printed.append(told(nodes, line, *again, exit_code=4))
-        printed.append(told(nodes, SECRET, "secret", "create", "word", "-"))
-        printed.append(told(nodes, SECRET, "secret", "create", "word", "-", exit_code=6))
+        printed.append(reported(nodes, line, *again, exit_code=4))
+        printed.append(reported(nodes, SECRET, "secret", "create", "word", "-"))
+        printed.append(reported(nodes, SECRET, "secret", "create", "word", "-", exit_code=6))
         nodes.dev.deploy(COMPOSE)
         eventually(lambda: len(nodes.dev.tasks("t_web")) == 2)
         logins = logins_of(nodes, address, tmp_path / "certificate")

@@ -131,14 +131,14 @@ async def test_an_error_is_the_answer_of_all_that_travelled_together_and_of_nobo
     async with asyncio.TaskGroup() as tasks:
         gatherer = gathering(post, tasks)
 
-        async def told(name: str) -> str:
+        async def reported(name: str) -> str:
             try:
                 return await gatherer.put(name)
             except Unavailable as error:
                 return error.message
 
-        puts = await one_by_one(tasks, post, told)
-        puts += [tasks.create_task(told(name), name=name) for name in "cd"]
+        puts = await one_by_one(tasks, post, reported)
+        puts += [tasks.create_task(reported(name), name=name) for name in "cd"]
         post.let()
         await settled(lambda: len(post.sent) == WINDOW + 1)
         post.let()

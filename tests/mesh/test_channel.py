@@ -247,12 +247,12 @@ async def test_what_an_older_process_left_on_its_way_reaches_no_handler() -> Non
 async def test_only_a_manager_can_tell_us_that_we_are_fenced(
     role: PeerRole, body: object, expected: int
 ) -> None:
-    told: list[Conflict] = []
+    reported: list[Conflict] = []
     async with rig(role=role) as it:
-        it.site.on_fenced = told.append
+        it.site.on_fenced = reported.append
         it.says(Type.FENCED, body=body)
         it.says(Type.FENCED, body=body)
-        assert expected == len(told)
+        assert expected == len(reported)
 
 
 async def test_a_connection_that_goes_on_without_a_greeting_is_told_to_start_afresh() -> None:

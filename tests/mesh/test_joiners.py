@@ -30,7 +30,7 @@ class Host:
     endpoint: Endpoint
     pair: KeyPair
     member: KeyPair
-    beats: list[int]
+    heartbeats: list[int]
     asked: list[Request]
 
     def count(self, name: str) -> int:
@@ -39,11 +39,13 @@ class Host:
     def link_of(self, endpoint: Endpoint) -> Link:
         return endpoint.link(peer_of(self.pair, "host", address=self.endpoint.address))
 
-    async def hears_every_beat(self) -> None:
+    async def hears_every_heartbeat(self) -> None:
         """Wait for further heartbeats, and check that none is missing."""
-        heard = len(self.beats)
-        await eventually(lambda: heard + 5 < len(self.beats))
-        assert self.beats == [*range(self.beats[0], self.beats[0] + len(self.beats))]
+        heard = len(self.heartbeats)
+        await eventually(lambda: heard + 5 < len(self.heartbeats))
+        assert self.heartbeats == [
+            *range(self.heartbeats[0], self.heartbeats[0] + len(self.heartbeats))
+        ]
 
 
 @asynccontextmanager
@@ -68,21 +70,21 @@ async def host(limits: MeshLimits = LIMITS, *, admits: bool = True) -> AsyncIter
 
     endpoint.on_call("join", join, {PeerRole.JOINER})
     endpoint.on_call("seven", seven, EVERYONE)
-    endpoint.on_notify("beat", lambda _, body, __: made.beats.append(int(str(body))))
+    endpoint.on_notify("beat", lambda _, body, __: made.heartbeats.append(int(str(body))))
     endpoint.admit_joiners(admits)
     async with (
         endpoint.opened(),
         Endpoint(member, name="member", incarnation=1).opened() as other,
         asyncio.TaskGroup() as tasks,
     ):
-        beating = tasks.create_task(_beat(made.link_of(other)), name="heartbeats")
-        await eventually(lambda: made.beats)
+        sender = tasks.create_task(_heartbeat(made.link_of(other)), name="heartbeats")
+        await eventually(lambda: made.heartbeats)
         yield made
-        await made.hears_every_beat()
-        beating.cancel()
+        await made.hears_every_heartbeat()
+        sender.cancel()
 
 
-async def _beat(link: Link) -> None:
+async def _heartbeat(link: Link) -> None:
     number = 0
     while True:
         number += link.notify(Lane.CONTROL, "beat", number)

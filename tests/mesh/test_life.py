@@ -257,15 +257,15 @@ async def test_a_reconnected_lane_starts_afresh() -> None:
 async def test_a_newer_process_of_a_node_is_refused_while_the_older_lives() -> None:
     pair = keys.generate()
     server = Server([peer_of(pair, "asker")])
-    told: list[Conflict] = []
+    reported: list[Conflict] = []
     async with server.started() as endpoint, opened(pair, 1) as older:
         link = older.link(server.peer)
         await link.call(Lane.CONTROL, "which", timeout_s=PATIENCE_S)
         async with opened(pair, 2) as newer:
-            newer.on_fenced(told.append)
+            newer.on_fenced(reported.append)
             newer.link(server.peer).open(Lane.CONTROL)
-            await eventually(lambda: told)
-        assert told[0].message == (
+            await eventually(lambda: reported)
+        assert reported[0].message == (
             "node `asker` runs already, elsewhere: this process has its key, and is refused"
         )
         assert 1 <= endpoint.counters()["twin"]
@@ -277,9 +277,9 @@ async def test_the_older_process_lives_on_where_a_newer_one_answers_at_its_addre
     peers = list[Peer]()
     moved, home = Server(peers), Server(peers)
     peers += [peer_of(home.pair, "home"), peer_of(moved.pair, "moved")]
-    told, refused = list[Conflict](), list[Conflict]()
+    reported, refused = list[Conflict](), list[Conflict]()
     async with home.started() as manager, moved.started() as older:
-        older.on_fenced(told.append)
+        older.on_fenced(reported.append)
         link = older.link(home.peer)
         await link.call(Lane.CONTROL, "which", timeout_s=PATIENCE_S)
         moved.address = "127.0.0.1:0"
@@ -289,7 +289,7 @@ async def test_the_older_process_lives_on_where_a_newer_one_answers_at_its_addre
             newer.link(home.peer).open(Lane.CONTROL)
             await eventually(lambda: refused)
         await link.call(Lane.CONTROL, "which", timeout_s=PATIENCE_S)
-        assert [] == told
+        assert [] == reported
 
 
 async def test_a_newer_process_replaces_an_older_one_that_is_gone() -> None:
@@ -313,18 +313,18 @@ async def test_an_older_process_that_hangs_is_given_up_and_then_told(
     monkeypatch.setattr(Channel, "_take_ping", lambda *_: None)
     pair = keys.generate()
     server = Server([peer_of(pair, "asker")])
-    told: list[Conflict] = []
+    reported: list[Conflict] = []
     async with server.started() as endpoint, opened(pair, 1) as older:
-        older.on_fenced(told.append)
+        older.on_fenced(reported.append)
         link = older.link(server.peer)
         await link.call(Lane.CONTROL, "which", timeout_s=PATIENCE_S)
         async with opened(pair, 2) as newer:
             await newer.link(server.peer).call(Lane.CONTROL, "which", timeout_s=PATIENCE_S)
             with pytest.raises(OutcomeUnknown):
                 await link.call(Lane.CONTROL, "which", timeout_s=0.3)
-            await eventually(lambda: told)
+            await eventually(lambda: reported)
             assert 1 <= endpoint.counters()["fenced"]
-            assert "second node with the identity" in told[0].message
+            assert "second node with the identity" in reported[0].message
 
 
 async def test_processes_of_one_client_do_not_fence_each_other() -> None:

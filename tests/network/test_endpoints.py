@@ -55,8 +55,10 @@ def test_the_reported_changes_are_the_real_ones(before: View, other: View, kept:
     rows = {**other.tasks, **{one.id: one for one in before.tasks.values() if one.slot <= kept}}
     after = view(other.nodes.values(), [WEB], rows.values())
     ids = [one for one in {*before.tasks, *rows} if before.tasks.get(one) != rows.get(one)]
-    told = [(one.task_id, one.gets_traffic) for one in traffic_changes(before, after, ids, [N2.id])]
-    assert sorted(told) == sorted(
+    reported = [
+        (one.task_id, one.gets_traffic) for one in traffic_changes(before, after, ids, [N2.id])
+    ]
+    assert sorted(reported) == sorted(
         (one, one in served(after)) for one in served(before) ^ served(after)
     )
 

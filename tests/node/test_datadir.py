@@ -27,8 +27,11 @@ def test_a_disk_without_room_is_told_in_words_and_taken_later(tmp_path: Path) ->
     path, cluster, node = tmp_path / "data", ClusterId("c"), NodeId("n")
     with DataDir.claim(path, cluster, node) as first:
         before = first.incarnation
-    with no_room(), pytest.raises(Unavailable, match="cannot be written: File too large") as told:
+    with (
+        no_room(),
+        pytest.raises(Unavailable, match="cannot be written: File too large") as reported,
+    ):
         DataDir.claim(path, cluster, node)
-    assert str(path) == told.value.where
+    assert str(path) == reported.value.where
     with DataDir.claim(path, cluster, node) as later:
         assert later.incarnation > before

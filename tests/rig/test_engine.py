@@ -42,8 +42,8 @@ def run(engine: Engine, *options: str) -> str:
 
 def began(engine: Engine, container: str) -> tuple[str, str]:
     """The container's state, and since when."""
-    told = engine.docker("inspect", "-f", "{{.State.Status}} {{.State.StartedAt}}", container)
-    state, since = told.split()
+    reported = engine.docker("inspect", "-f", "{{.State.Status}} {{.State.StartedAt}}", container)
+    state, since = reported.split()
     return state, since
 
 

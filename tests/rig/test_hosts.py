@@ -81,8 +81,8 @@ def is_settled(hosts: Fleet, dev: Dev, replicas: int) -> bool:
     running = hosts.running(SERVICE)
     if slots(running) != list(range(1, replicas + 1)):
         return False
-    told = {row["runtime_id"] for row in dev.tasks(SERVICE)}
-    return told == {one.id for one in running}
+    reported = {row["runtime_id"] for row in dev.tasks(SERVICE)}
+    return reported == {one.id for one in running}
 
 
 # --- deploying ------------------------------------------------------------------------------------

@@ -208,8 +208,8 @@ def test_a_manager_that_was_cut_off_hears_a_leader_that_joined_meanwhile() -> No
         world.network.cuts.clear()
         index, until_ms = world.checkers.states.newest.index, world.clock.now_ms + STEP_MS
         process = next(one for one in world.managers() if one.id == behind)
-        while process.driver.hub.view.index < index:
-            assert world.clock.now_ms < until_ms, f"{behind} is at {process.driver.hub.view.index}"
+        while process.driver.feed.view.index < index:
+            assert world.clock.now_ms < until_ms, f"{behind} is at {process.driver.feed.view.index}"
             world.clock.run_until(world.clock.now_ms + LOOK_MS)
         assert "m4" == walk.leader()
         world.end()

@@ -122,9 +122,9 @@ class Rolling:
                 seen, moments = mark, moments + 1
                 if moments == kill_at:
                     self.kill_leader()
-        return self._told(moments)
+        return self._reported(moments)
 
-    def _told(self, moments: int) -> End:
+    def _reported(self, moments: int) -> End:
         rollout = self.rollout()
         assert rollout is not None
         [service] = self.view.sorted_services()
@@ -153,5 +153,5 @@ def test_a_leader_lost_at_any_moment_of_a_rollout_changes_nothing_of_its_end(
     assert calm.moments > 2
     for moment in range(1, calm.moments + 1):
         end = Rolling(policy, bad=bad).end(moment)
-        told = (end.phase, end.revision, end.running, end.kept)
-        assert told == (calm.phase, calm.revision, calm.running, calm.kept), f"at {moment}"
+        reported = (end.phase, end.revision, end.running, end.kept)
+        assert reported == (calm.phase, calm.revision, calm.running, calm.kept), f"at {moment}"

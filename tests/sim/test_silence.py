@@ -198,7 +198,7 @@ def test_the_checker_sees_a_manager_that_vouches_for_what_it_hears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def vouched(self: HeartbeatVouching, node_id: NodeId, leader: NodeId | None) -> int:
-        return max((number for number, _ in self._beats.get(node_id, ())), default=0)
+        return max((number for number, _ in self._heartbeats.get(node_id, ())), default=0)
 
     monkeypatch.setattr(HeartbeatVouching, "vouched", vouched)
     with pytest.raises(Violation, match="whose agent should have ended it"):

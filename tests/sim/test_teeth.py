@@ -63,7 +63,7 @@ BITES = (
     Bite(disks.takes_an_older_state, "another state|applies|view is at"),
     Bite(elections.votes_for_anyone, LOST, (Fault.PAUSE, Fault.CRASH, Fault.ISOLATE), first=2),
     Bite(elections.votes_again, "durable, and now|votes for"),
-    Bite(elections.takes_wishes_for_votes, "leads term .* by|lead term"),
+    Bite(elections.takes_pre_votes_for_votes, "leads term .* by|lead term"),
     Bite(elections.wins_by_half, "leads term .* by|lead term"),
     Bite(elections.commits_old_terms, "commits an entry of", CUTS, first=16),
     Bite(elections.commits_by_the_fastest, "only .* (hold|did)", CUTS, managers=5),

@@ -10,7 +10,7 @@ from meshswarm.store.assignments import (
     PART,
     AssignmentChange,
     Encoder,
-    Told,
+    SentAssignments,
     assignments_of,
 )
 from meshswarm.store.view import Key, Table
@@ -55,39 +55,39 @@ def keys(*names: str) -> frozenset[Key]:
 
 @pytest.mark.parametrize("changed", [None, keys("runs", "dead", "new", "other")])
 def test_a_change_names_new_stopped_and_forgotten_tasks(changed: frozenset[Key] | None) -> None:
-    told = Told(N1.id)
-    first = told.all(view([N1], [WEB], [RUNS, DEAD]))
+    sent = SentAssignments(N1.id)
+    first = sent.all(view([N1], [WEB], [RUNS, DEAD]))
     assert (True, ["runs", "dead"]) == (first.full, [one.task.id for one in first.upserts])
     stopped = evolve(RUNS, desired=DesiredState.SHUTDOWN)
     new, other = task(WEB, 3, N1, id="new"), task(WEB, 4, N2, id="other")
     later = view([N1, N2], [WEB], [stopped, new, other])
-    change = told.next(later, changed)
+    change = sent.next(later, changed)
     assert change is not None
     assert (False, later.index, ("dead",)) == (change.full, change.index, change.removed)
     assert ["new", "runs"] == [one.task.id for one in change.upserts]
-    assert told.next(later, changed) is None
+    assert sent.next(later, changed) is None
 
 
 def test_a_task_that_was_lost_is_the_nodes_no_longer() -> None:
-    told = Told(N1.id)
-    told.all(view([N1], [WEB], [RUNS]))
+    sent = SentAssignments(N1.id)
+    sent.all(view([N1], [WEB], [RUNS]))
     lost = task(WEB, 1, N1, TaskState.LOST, id="runs")
-    change = told.next(view([N1], [WEB], [lost]), keys("runs"))
+    change = sent.next(view([N1], [WEB], [lost]), keys("runs"))
     assert change is not None
     assert ((), ("runs",)) == (change.upserts, change.removed)
 
 
 def test_an_agent_is_not_told_what_it_said_itself() -> None:
-    told = Told(N1.id)
-    told.all(view([N1], [WEB], [RUNS]))
+    sent = SentAssignments(N1.id)
+    sent.all(view([N1], [WEB], [RUNS]))
     seen = task(WEB, 1, N1, TaskState.STARTING, id="runs")
-    assert told.next(view([N1], [WEB], [seen]), keys("runs")) is None
+    assert sent.next(view([N1], [WEB], [seen]), keys("runs")) is None
 
 
 def test_a_change_in_parts_is_encoded_as_the_whole_one() -> None:
     rows = [task(WEB, slot, N1, TaskState.ASSIGNED) for slot in range(1, 2 * PART + 2)]
     there = view([N1], [WEB], rows)
-    whole, in_parts, encoder = Told(N1.id), Told(N1.id), Encoder()
+    whole, in_parts, encoder = SentAssignments(N1.id), SentAssignments(N1.id), Encoder()
     for part in in_parts.all_in_parts(there):
         assert PART >= len(part.upserts)
         encoder.add(part)
@@ -100,11 +100,11 @@ def test_a_change_in_parts_is_encoded_as_the_whole_one() -> None:
 
 
 def test_an_agent_without_tasks_is_told_so_once() -> None:
-    told, first, second = Told(N1.id), Encoder(), Encoder()
-    for part in told.all_in_parts(view([N1], [WEB])):
+    sent, first, second = SentAssignments(N1.id), Encoder(), Encoder()
+    for part in sent.all_in_parts(view([N1], [WEB])):
         first.add(part)
     assert codec.decode(first.whole(), AssignmentChange).full
-    for part in told.next_in_parts(view([N1], [WEB]), None):
+    for part in sent.next_in_parts(view([N1], [WEB]), None):
         second.add(part)
     assert b"" == second.whole()
 
@@ -112,6 +112,6 @@ def test_an_agent_without_tasks_is_told_so_once() -> None:
 def test_the_tasks_of_several_parts_come_in_order() -> None:
     number = 3 * PART + 1
     there = view([N1], [WEB], [task(WEB, slot + 1, N1) for slot in range(number)])
-    told = Told(N1.id)
-    assert [one.task.slot - 1 for one in told.all(there).upserts] == list(range(number))
-    assert told.next(view([N1], [WEB]), None).removed == tuple(sorted(there.tasks))
+    sent = SentAssignments(N1.id)
+    assert [one.task.slot - 1 for one in sent.all(there).upserts] == list(range(number))
+    assert sent.next(view([N1], [WEB]), None).removed == tuple(sorted(there.tasks))

@@ -11,7 +11,7 @@ from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState
-from meshswarm.store.assignments import Told
+from meshswarm.store.assignments import SentAssignments
 from meshswarm.store.commands import (
     Command,
     CreateTask,
@@ -177,8 +177,8 @@ def test_create_and_update_say_what_they_expect() -> None:
 
 def test_running_tasks_are_given_other_content_in_place() -> None:
     view = with_task(after(START, motd("one"), put(web(reload=HUP)), motd("two")))
-    told = Told(N1)
-    told.all(view)
+    sent = SentAssignments(N1)
+    sent.all(view)
     applied = commit(view, newest(view))
     assert (("web", "reloaded"),) == applied.outcome.effects
     view = applied.view
@@ -192,7 +192,7 @@ def test_running_tasks_are_given_other_content_in_place() -> None:
         rollout.reason,
         rollout.stable_revision,
     )
-    change = told.next(view, None)
+    change = sent.next(view, None)
     assert change is not None
     assert [T1] == [assignment.task.id for assignment in change.upserts]
 

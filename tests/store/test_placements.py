@@ -128,9 +128,11 @@ def test_a_verdict_is_dated_from_when_the_state_began() -> None:
 
 def test_a_pending_task_is_explained_then_bound_for_life() -> None:
     message = "no suitable node: 1 of 1 is down"
-    told = _after(ExplainTask(task_id=PENDING.id, reason=Reason.NO_SUITABLE_NODE, message=message))
-    assert message == told.tasks[PENDING.id].status.message
-    bound = _after(AssignTask(task_id=PENDING.id, node_id=N1.id), told)
+    reported = _after(
+        ExplainTask(task_id=PENDING.id, reason=Reason.NO_SUITABLE_NODE, message=message)
+    )
+    assert message == reported.tasks[PENDING.id].status.message
+    bound = _after(AssignTask(task_id=PENDING.id, node_id=N1.id), reported)
     assert (N1.id, TaskState.ASSIGNED, "") == (
         bound.tasks[PENDING.id].node_id,
         bound.tasks[PENDING.id].status.state,

@@ -24,7 +24,7 @@ from meshswarm.agent.task_record import (
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node
-from meshswarm.store.assignments import Told
+from meshswarm.store.assignments import SentAssignments
 from meshswarm.store.commands import ReportTasks, TaskReport
 from tests.support.model_world import ModelWorld
 
@@ -43,7 +43,7 @@ class Host:
     records: dict[TaskId, TaskRecord] = field(factory=dict)
     held: dict[TaskId, Held] = field(factory=dict)
     """Outlives the agent."""
-    told: Told | None = None
+    sent: SentAssignments | None = None
     """What its session told it; None: it has none."""
     cut_at_ms: int | None = None
 
@@ -69,7 +69,7 @@ class AgentsWorld(ModelWorld):
         """The host reaches no manager; what it runs runs on."""
         self.kill(node)
         host = self.hosts[node.id]
-        host.told = None
+        host.sent = None
         if host.cut_at_ms is None:
             host.cut_at_ms = self.now_ms
 
@@ -81,7 +81,7 @@ class AgentsWorld(ModelWorld):
     def restart_agent(self, node: Node) -> None:
         """Another process of the agent, which remembers nothing, finds what runs."""
         host = self.hosts[node.id]
-        host.told = None
+        host.sent = None
         host.records = {
             one: plan.seen(TaskRecord(task_id=one), held) for one, held in host.held.items()
         }
@@ -106,15 +106,15 @@ class AgentsWorld(ModelWorld):
         """Let the agent be told what is new; whether anything was."""
         if host.cut_at_ms is not None:
             return False
-        if host.told is None:
-            host.told = Told(host.id)
-            change = host.told.all(self.view)
+        if host.sent is None:
+            host.sent = SentAssignments(host.id)
+            change = host.sent.all(self.view)
         else:
-            news = host.told.next(self.view, None)
+            news = host.sent.next(self.view, None)
             if news is None:
                 return False
             change = news
-        host.records = plan.told(host.records, change, self.now_ms)
+        host.records = plan.assigned(host.records, change, self.now_ms)
         for task_id, record in host.records.items():
             host.records[task_id] = plan.seen(record, host.held.get(task_id))
         self._report(host)
@@ -196,7 +196,7 @@ class AgentsWorld(ModelWorld):
 
     def _report(self, host: Host) -> None:
         """Tell the managers what they do not know; while it is cut off they hear nothing."""
-        if host.cut_at_ms is not None or host.told is None:
+        if host.cut_at_ms is not None or host.sent is None:
             return
         rows = self.view.tasks
         reports = tuple(

@@ -135,7 +135,7 @@ class FakeEngine:
         """Containers removed without the volumes that the engine itself named for them."""
         self.platforms: dict[str, str] = {}
         """What images are for that are not for linux/amd64."""
-        self.wishes: list[tuple[str, str]] = []
+        self.asked_platforms: list[tuple[str, str]] = []
         """Path and platform of every pull and creation that names one."""
         self.info: Json = {"LoggingDriver": "json-file", "SecurityOptions": []}
         self.warnings: list[str] = []
@@ -152,7 +152,7 @@ class FakeEngine:
         """What a pull says: lines, and seconds of silence between them."""
         self._faults: list[Fault] = []
         self._streams: list[SimpleQueue[Json | None]] = []
-        self._told: list[Json] = []
+        self._reported: list[Json] = []
         self._count = 0
         self._lock = threading.RLock()
         self._server: _Server | None = None
@@ -229,14 +229,14 @@ class FakeEngine:
             attributes["exitCode"] = str(container.code)
         event = {"Action": action, "Actor": {"ID": container.id, "Attributes": attributes}}
         with self._lock:
-            self._told.append(event)
+            self._reported.append(event)
             for stream in self._streams:
                 stream.put(event)
 
     def forget_events(self) -> None:
         """Forget all past events, as a restart of the engine does."""
         with self._lock:
-            self._told.clear()
+            self._reported.clear()
 
     def listen(self, *, is_past: bool = False) -> "SimpleQueue[Json | None]":
         """Events from now on, or only those until now."""
@@ -244,7 +244,7 @@ class FakeEngine:
         with self._lock:
             if not is_past:
                 self._streams.append(stream)
-            for event in (*self._told, None) if is_past else ():
+            for event in (*self._reported, None) if is_past else ():
                 stream.put(event)
         return stream
 
@@ -435,7 +435,7 @@ class _Handler(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(length) or b"{}")
         engine.asked.append(f"{method} {parts.path}")
         if "platform" in query:
-            engine.wishes.append((parts.path, query["platform"]))
+            engine.asked_platforms.append((parts.path, query["platform"]))
         fault = engine.fault(method, url)
         if fault is not None and fault.status:
             return self._send(fault.status, fault.message)

@@ -53,10 +53,10 @@ def settings_of(manager: Manager, data_dir: Path, **http: Any) -> settings.Setti
 @asynccontextmanager
 async def serving(manager: Manager, **http: Any) -> AsyncIterator[Backend]:
     """Run the HTTP server of this manager. Its socket is `backend.settings.http_socket`."""
-    await until(lambda: manager.seat is not None)
+    await until(lambda: manager.manager_node is not None)
     with tempfile.TemporaryDirectory(prefix="http-") as folder:  # a socket's path must be short
         own = settings_of(manager, Path(folder), **http)
-        backend = Backend(own, manager.seat, manager.endpoint)
+        backend = Backend(own, manager.manager_node, manager.endpoint)
         async with asyncio.TaskGroup() as tasks:
             server = tasks.create_task(HttpServer(backend).run())
             await asyncio.sleep(0)

@@ -61,7 +61,7 @@ class Manager:
         self.name = name
         self.keys = keys.generate()
         self.address: str | None = None
-        self.seat: ManagerNode | None = None
+        self.manager_node: ManagerNode | None = None
         self.as_of = (0, 0)
         """The entry of the log since which it knows the managers, from its last roster."""
         self.endpoint: Endpoint | None = None
@@ -85,12 +85,15 @@ class Manager:
 
     @property
     def role(self) -> str:
-        return self.seat.driver.core.status().role.value if self.seat else "stopped"
+        return self.manager_node.driver.core.status().role.value if self.manager_node else "stopped"
 
     @property
     def follows(self) -> bool:
         """Whether it hears a leader."""
-        return self.seat is not None and self.seat.driver.core.status().leader is not None
+        return (
+            self.manager_node is not None
+            and self.manager_node.driver.core.status().leader is not None
+        )
 
     async def run(self) -> None:
         self._starts += 1
@@ -116,14 +119,16 @@ class Manager:
             except MeshswarmError as failure:
                 self.failure = failure
                 return
-            self.seat = ManagerNode(identity, membership, endpoint, restored, settings, self.keys)
-            serve_features(self.seat, endpoint)
+            self.manager_node = ManagerNode(
+                identity, membership, endpoint, restored, settings, self.keys
+            )
+            serve_features(self.manager_node, endpoint)
             try:
-                await self.seat.run()
+                await self.manager_node.run()
             except ExceptionGroup as failure:
                 self.failure = failure.exceptions[0]
             finally:
-                self.seat = None
+                self.manager_node = None
 
     async def stop(self) -> None:
         """End it without a hand-over, as a crash would."""
@@ -135,24 +140,26 @@ class Manager:
     async def propose(self, command: Command) -> Outcome:
         """Have the command carried out once by way of this manager, although leaders may change.
 
-        Raises the error of a refusal. A test of what is told without a leader asks `seat` itself.
+        Raises the error of a refusal. To see the answer without a leader, ask `manager_node`.
         """
         self._proposed += 1
         request = Request(client=ClientId(f"{self.name}-{self._proposed}"), sequence=1)
         encoded = encode_command(command)
-        outcome = await _answered(lambda: self._seat.proposals.submit(encoded, request, self.name))
+        outcome = await _answered(
+            lambda: self._manager_node.proposals.submit(encoded, request, self.name)
+        )
         if outcome.error is not None:
             raise outcome.error
         return outcome
 
     async def read(self) -> View:
         """Return a view with everything acknowledged before, although leaders may change."""
-        return await _answered(lambda: self._seat.proposals.read())
+        return await _answered(lambda: self._manager_node.proposals.read())
 
     @property
-    def _seat(self) -> ManagerNode:
-        assert self.seat is not None, f"{self.name} does not run: {self.failure}"
-        return self.seat
+    def _manager_node(self) -> ManagerNode:
+        assert self.manager_node is not None, f"{self.name} does not run: {self.failure}"
+        return self.manager_node
 
     def start(self) -> None:
         self._task = self._cluster.tasks.create_task(self.run(), name=self.name)

@@ -67,7 +67,9 @@ class Script:
             getattr(self, f"do_{name}")(*args)
         except MeshswarmError as error:
             self._tell(f"error: {error.message}")
-        lines = [told for told in self._lines if not (quiet and "->" in told.split()[0])]
+        lines = [
+            reported for reported in self._lines if not (quiet and "->" in reported.split()[0])
+        ]
         return lines or ["ok"]
 
     def _tell(self, line: str) -> None:

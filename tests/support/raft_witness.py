@@ -106,21 +106,21 @@ class Witness:
             before = Index(entry.index - 1)
             start = self.starts.get(node, (Index(0), Term(0)))
             previous = start[1] if before == start[0] else log[before]
-            told = self.entry_at.setdefault((entry.index, entry.term), (entry.data, previous))
-            assert told == (entry.data, previous), f"{entry} of {node} is elsewhere {told}"
+            reported = self.entry_at.setdefault((entry.index, entry.term), (entry.data, previous))
+            assert reported == (entry.data, previous), f"{entry} of {node} is elsewhere {reported}"
             log[entry.index] = entry.term
 
     def _commit(self, node: NodeId, term: Term, entry: Entry) -> None:
         """State Machine Safety: one command at an index, everywhere, for ever."""
         if entry.index not in self.committed:
             self.reached[term] = entry.index
-        told = self.committed.setdefault(entry.index, (entry.term, entry.data))
-        assert told == (entry.term, entry.data), f"{node} applies {entry}, another {told}"
+        reported = self.committed.setdefault(entry.index, (entry.term, entry.data))
+        assert reported == (entry.term, entry.data), f"{node} applies {entry}, another {reported}"
 
     def _was_committed(self, index: Index, term: Term) -> None:
-        told = self.committed.get(index)
-        assert told is not None, f"snapshot at {index} of nothing that was committed"
-        assert told[0] == term, f"snapshot at {index}/{term}, committed with term {told[0]}"
+        reported = self.committed.get(index)
+        assert reported is not None, f"snapshot at {index} of nothing that was committed"
+        assert reported[0] == term, f"snapshot at {index}/{term}, committed with term {reported[0]}"
 
     def saw_status(self, status: RaftStatus) -> None:
         """A core has settled after some input."""

@@ -52,15 +52,15 @@ def _default(default: Any) -> str:
     if default is attrs.NOTHING:
         return "required"
     if isinstance(default, attrs.Factory):  # type: ignore[arg-type]  # a class at run time
-        return _told(default.factory())
-    return _told(default)
+        return _described(default.factory())
+    return _described(default)
 
 
-def _told(value: object) -> str:
+def _described(value: object) -> str:
     """The value as `repr` has it, but for attributes that are news: they have defaults."""
     if not attrs.has(type(value)):
         return repr(value)
     news = NEWS.attributes.get(type(value), frozenset())
     names = [field.name for field in attrs.fields(type(value)) if field.name not in news]
-    told = (f"{name}={_told(getattr(value, name))}" for name in names)
-    return f"{type(value).__name__}({', '.join(told)})"
+    described = (f"{name}={_described(getattr(value, name))}" for name in names)
+    return f"{type(value).__name__}({', '.join(described)})"

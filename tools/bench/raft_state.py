@@ -348,10 +348,10 @@ async def under_load(lab: Lab, name: str) -> None:
 
 def tell_of_unrest(lab: Lab) -> None:
     """What the managers logged of elections, stalls and snapshots, for whoever looks into it."""
-    told = ("role changed", "stuck", "snapshot", "lead")
+    reported = ("role changed", "stuck", "snapshot", "lead")
     for log in sorted(lab.directory.glob("*/node.log")):
         for line in log.read_text(encoding="utf-8").splitlines():
-            if any(word in line for word in told):
+            if any(word in line for word in reported):
                 say(f"{log.parent.name}: {line}")
 
 

@@ -110,13 +110,13 @@ def placing_s(view: View, count: int) -> tuple[float, float]:
     """How long the scheduler takes to give every waiting task of the view a node."""
     services = sorted(view.services)
     watch = Stopwatch()
-    whatif = PassState(view, NOW_MS, most=count)
+    state = PassState(view, NOW_MS, most=count)
     for service_id in services:
-        place(whatif, service_id, ())
+        place(state, service_id, ())
     elapsed_s, cpu_s = watch.read()
-    assert len(whatif.commands) == count, f"{len(whatif.commands)} of {count} tasks were placed"
+    assert len(state.commands) == count, f"{len(state.commands)} of {count} tasks were placed"
     for service_id in services:
-        tasks = whatif.view.tasks_of(service_id)
+        tasks = state.view.tasks_of(service_id)
         on = Counter(task.node_id for task in tasks)
         assert max(on.values()) <= -(-len(tasks) // len(on)), f"{service_id} is not spread"
     say(f"{count} tasks: {elapsed_s:.2f} s, {cpu_s:.2f} s of the processor")
@@ -195,7 +195,7 @@ def heard(view: View) -> Liveness:
 
 
 def one_service() -> View:
-    """100,000 tasks of one service without any wishes."""
+    """100,000 tasks of one service without placement rules."""
     return cluster(nodes(1_000), [service("web", replicas=100_000)], waiting=True)
 
 
@@ -307,16 +307,16 @@ def cluster(members: list[Node], services: list[Service], *, waiting: bool) -> V
 
 def running(view: View) -> View:
     """The view once all its tasks are placed, and run."""
-    whatif = PassState(view, NOW_MS, most=len(view.tasks))
+    state = PassState(view, NOW_MS, most=len(view.tasks))
     for service_id in sorted(view.services):
-        place(whatif, service_id, ())
+        place(state, service_id, ())
     status = TaskStatus(state=TaskState.RUNNING, since_ms=NOW_MS, started_at_ms=NOW_MS)
     return build_view(
         View(index=view.index, term=view.term, clock_ms=view.clock_ms),
         nodes=view.nodes.values(),
         services=view.services.values(),
         revisions=(row for rows in view.revisions.values() for row in rows.values()),
-        tasks=(evolve(task, status=status) for task in whatif.view.tasks.values()),
+        tasks=(evolve(task, status=status) for task in state.view.tasks.values()),
     )
 
 

@@ -140,8 +140,8 @@ class Arena:
 
     def _is_settled(self) -> bool:
         statuses = list(self.statuses.values())
-        told = {(status.leader, status.term) for status in statuses}
-        return len(statuses) == len(self.cluster.names) and len(told) == 1 and bool(self.leader)
+        reported = {(status.leader, status.term) for status in statuses}
+        return len(statuses) == len(self.cluster.names) and len(reported) == 1 and bool(self.leader)
 
     async def writable(self, name: str, within_s: float = PATIENCE_S) -> float:
         """Wait until a write through that manager is acknowledged; the seconds that took."""
@@ -185,14 +185,14 @@ class Arena:
 
     def in_words(self) -> str:
         """How the managers are, in a line."""
-        told = []
+        reported = []
         for name, manager in self.cluster.managers.items():
             status = self.statuses.get(name)
             silent = "silent" if manager.pid else "down"
             state = f"{status.raft_state} {status.applied_index}" if status else silent
-            told.append(f"{name} {state}")
+            reported.append(f"{name} {state}")
         term = max((status.term for status in self.statuses.values()), default=0)
-        return f"leader {self.leader or '-'}, term {term}: {', '.join(told)}"
+        return f"leader {self.leader or '-'}, term {term}: {', '.join(reported)}"
 
     # --- load -------------------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """A node that also takes membership changes over the mesh: `... changeable node start ...`.
 
-No part of the product, whose own commands for it come later: a call is added to the seat in this
+No part of the product, whose own commands for it come later: a call is added to the manager in this
 one process, and the command line is run. `change` asks for a change.
 """
 
@@ -33,7 +33,7 @@ async def change(context: ClientContext, manager: Peer, kind: ConfChangeKind, no
 
 
 def add_call() -> None:
-    """Let every seat of this process take the call."""
+    """Let every manager of this process take the call."""
     init = ManagerNode.__init__
 
     def init_and_listen(self: ManagerNode, *arguments: object) -> None:

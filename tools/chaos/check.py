@@ -20,9 +20,9 @@ MAX_FINDINGS = 20
 
 def findings(operations: Sequence[Operation]) -> list[str]:
     """What contradicts the promises, a sentence each; empty if nothing does."""
-    told = [*_limited(by_index(operations)), *_limited(_odd_answers(operations))]
+    reported = [*_limited(by_index(operations)), *_limited(_odd_answers(operations))]
     found = by_search(operations)
-    return [*told, found] if found else told
+    return [*reported, found] if found else reported
 
 
 def _limited(sentences: Iterator[str]) -> list[str]:

@@ -73,13 +73,13 @@ class Held:
 
 async def findings(cluster: Cluster) -> list[str]:
     """What the disks of stopped managers should not hold."""
-    told, held = [], []
+    reported, held = [], []
     for manager in cluster.managers.values():
         report = inspect(manager.data)
         faults = [fault for fault in (*report.faults, report.damage) if fault]
-        told += [f"JOURNAL: of {manager.name}: {fault}" for fault in faults]
+        reported += [f"JOURNAL: of {manager.name}: {fault}" for fault in faults]
         held.append(await _opened(manager))
-    return [*told, *_different_logs(held), *_different_states(held)]
+    return [*reported, *_different_logs(held), *_different_states(held)]
 
 
 async def _opened(manager: Manager) -> Held:

@@ -25,7 +25,7 @@ def local_reads() -> None:
     """A manager answers reads from its own view, without asking whether it is current."""
 
     async def confirm(self: Proposals) -> Index:
-        return self._driver.hub.view.index
+        return self._driver.feed.view.index
 
     Proposals.confirm = confirm  # type: ignore[method-assign]
 

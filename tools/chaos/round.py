@@ -151,8 +151,8 @@ async def played(plan: Plan, *, keep: bool = False) -> Verdict:
 def _keep(arena: Arena, verdict: Verdict) -> None:
     arena.cluster.save_disks()
     verdict.kept = arena.rig.keep_scratch()
-    told = {"violations": verdict.violations, **verdict.figures}
-    (verdict.kept / "verdict.json").write_text(json.dumps(told, indent=1))
+    reported = {"violations": verdict.violations, **verdict.figures}
+    (verdict.kept / "verdict.json").write_text(json.dumps(reported, indent=1))
 
 
 def leaves(errors: BaseExceptionGroup[Exception]) -> Iterator[Exception]:
@@ -260,8 +260,8 @@ class _Round:
     def _judge_managers(self) -> None:
         """Who ended by itself, or said what nobody should have to say."""
         for manager in self._arena.cluster.managers.values():
-            told = [_told(exit_) for exit_ in manager.exits if not _was_full(exit_)]
-            self._verdict.violations += [*told, *_broken_lines(manager.log)]
+            reported = [_reported(exit_) for exit_ in manager.exits if not _was_full(exit_)]
+            self._verdict.violations += [*reported, *_broken_lines(manager.log)]
 
     def _recoveries(self, operations: Sequence[Operation]) -> dict[str, object]:
         """How long after each end of all faults a write was acknowledged, if it was quiet so long.
@@ -358,7 +358,7 @@ def _was_full(exit_: Exit) -> bool:
     return exit_.code == 7 and NO_ROOM_TO_START.search(exit_.last_words) is not None
 
 
-def _told(exit_: Exit) -> str:
+def _reported(exit_: Exit) -> str:
     return f"ENDED: {exit_.manager} with code {exit_.code}; its last words:\n{exit_.last_words}"
 
 

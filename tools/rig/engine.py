@@ -174,8 +174,8 @@ class Engine:
         done = self._docker("inspect", *containers)
         if not all("No such" in line for line in done.stderr.splitlines()):
             raise RuntimeError(f"{self.host}: docker inspect: {done.stderr.strip()}")
-        told: list[Any] = json.loads(done.stdout)
-        return told
+        reported: list[Any] = json.loads(done.stdout)
+        return reported
 
     def _docker(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["docker", "-H", self.url, *arguments]

@@ -20,7 +20,7 @@ def main() -> int:
     arguments = parser().parse_args()
     if arguments.idle is not None:
         return _idle(arguments)
-    began, told, tally = time.monotonic(), time.monotonic(), Tally()
+    began, reported_at, tally = time.monotonic(), time.monotonic(), Tally()
     for result, cpu_s in run_seeds(runner_for(arguments), _seeds(arguments), arguments.jobs):
         tally.add(result, cpu_s)
         if result.violation is not None:
@@ -29,9 +29,9 @@ def main() -> int:
             return 1
         if arguments.seed is not None:
             print(_describe(result))
-        if time.monotonic() - told > PROGRESS_EVERY_S:
-            told = time.monotonic()
-            print(tally.describe(told - began), flush=True)
+        if time.monotonic() - reported_at > PROGRESS_EVERY_S:
+            reported_at = time.monotonic()
+            print(tally.describe(reported_at - began), flush=True)
     print(tally.describe(time.monotonic() - began))
     print(f"  {_listed(tally.counts)}")
     return 0

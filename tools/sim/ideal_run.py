@@ -121,11 +121,11 @@ class _User:
         world, rng = self._world, self._rng
         while True:
             await self.loop.sleep(rng.randrange(100, world.shape.think_ms))
-            wish = self._commands.next(world.view)
+            command = self._commands.next(world.view)
             await self.loop.sleep(rng.randrange(200))
             if world.ideal.has_leader:
-                outcome = world.ideal.commit(wish)
-                world.trace.log("ack", f"{type(wish).__name__} at {outcome.index}")
+                outcome = world.ideal.commit(command)
+                world.trace.log("ack", f"{type(command).__name__} at {outcome.index}")
 
 
 # --- rollouts -----------------------------------------------------------------------------------

@@ -268,7 +268,7 @@ class _WatchedStates(RollingHash):
         self._core, self._checkers = manager.driver.core, checkers
         self._is_open = False
         super().__init__(
-            manager.driver.hub.view, window=right._window, state_every_ms=right._state_every_ms
+            manager.driver.feed.view, window=right._window, state_every_ms=right._state_every_ms
         )
         self.tell, self.due = right.tell, right.due
         self._is_open = True

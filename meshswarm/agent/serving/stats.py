@@ -37,9 +37,9 @@ def serve_stats(endpoint: Endpoint, runtimes: Iterable[Runtime], data_dir: Path)
                 chosen: tuple[Runtime, ...] = ()
             case _:
                 chosen = tuple(runtimes)
-        told = await measured(chosen, data_dir)
+        stats = await measured(chosen, data_dir)
         kinds = tuple(runtime.kind.value for runtime in runtimes)
-        return Reply(codec.unstructure(evolve(told, runtimes=kinds)))
+        return Reply(codec.unstructure(evolve(stats, runtimes=kinds)))
 
     endpoint.on_call(METHOD, answer, roles={PeerRole.MANAGER})
 

@@ -136,7 +136,7 @@ class Logs:
 
     async def _read(self, feed: _Feed, task: Task, replica: str) -> None:
         """Read a task's output to its end. After a break, go on behind the last line."""
-        client, since_ms, told = self._backend.client_of(LOCAL_ADMIN), None, ""
+        client, since_ms, reported = self._backend.client_of(LOCAL_ADMIN), None, ""
         while True:
             began_s, count = time.monotonic(), 0
             try:
@@ -144,7 +144,7 @@ class Logs:
                 async with aclosing(lines) as chunks:
                     async for chunk in chunks:
                         await self._backend.feed.turns.next(SHARE_OF_TURN)
-                        since_ms, told = _add(feed, replica, chunk) + 1, ""
+                        since_ms, reported = _add(feed, replica, chunk) + 1, ""
                         if time.monotonic() - began_s >= 1:
                             began_s, count = time.monotonic(), 0
                         if (count := count + len(chunk.lines)) > MAX_LINES_PER_S:
@@ -156,8 +156,8 @@ class Logs:
                 return  # the containers of tasks that ended long ago are removed
             except MeshswarmError as error:
                 problem = f"its output cannot be read: {error.message}"
-            if problem != told:
-                feed.add(since_ms or now_ms(), replica, told := problem)
+            if problem != reported:
+                feed.add(since_ms or now_ms(), replica, reported := problem)
             await asyncio.sleep(RETRY_S)
 
 

@@ -55,7 +55,7 @@ class Pushing(Response):
             await push(event("end", None))
             await send({"type": "http.response.body"})
 
-        async def beat() -> None:
+        async def heartbeat() -> None:
             while True:
                 await asyncio.sleep(BEAT_S)
                 await push(event("beat", None))
@@ -67,7 +67,8 @@ class Pushing(Response):
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
         async with asyncio.TaskGroup() as group:
             parts = [
-                group.create_task(one(), name=one.__name__) for one in (work, beat, browser_left)
+                group.create_task(one(), name=one.__name__)
+                for one in (work, heartbeat, browser_left)
             ]
             await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
             for part in parts:

@@ -59,7 +59,7 @@ async def _run(request: Request) -> Response:
     task, window = backend.view.find_task(request.path_params["task"]), _window(request)
     try:
         argv = tuple(shlex.split((await fields_of(request)).get("command", "")))
-        wish = PipeRequest(kind=PipeKind.RUN, argv=argv, has_input=True, window=window)
+        pipe_request = PipeRequest(kind=PipeKind.RUN, argv=argv, has_input=True, window=window)
     except ValueError as error:
         raise Invalid(f"the command cannot be read: {str(error).lower():.100}") from None
     terminals = _open.setdefault(backend, {})
@@ -70,7 +70,7 @@ async def _run(request: Request) -> Response:
         key = secrets.token_urlsafe()
         terminal = terminals[key] = _Terminal(caller)
         try:
-            async with backend.client_of(caller).pipe(task.id, wish) as pipe:
+            async with backend.client_of(caller).pipe(task.id, pipe_request) as pipe:
                 terminal.pipe = pipe
                 await push(event("opened", key))
                 while (output := await pipe.read()) is not None:

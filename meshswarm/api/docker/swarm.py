@@ -66,7 +66,7 @@ async def inspect_swarm(request: Request) -> Response:
 def _token_line(backend: Backend, view: View, role: NodeRole) -> str:
     for token in swarm_of(view).tokens:
         if token.role is role and token.id in view.join_tokens:
-            secret = backend.manager.vault.unsealed(SEALED_TOKEN, token.sealed, token.key_id)
+            secret = backend.manager.encryption.unsealed(SEALED_TOKEN, token.sealed, token.key_id)
             managers = [
                 Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
                 for m in sorted(members.managers(view), key=lambda one: (one.since_ms, one.name))
@@ -150,7 +150,7 @@ async def _put(
     shown, commands = [token for token in row.tokens if token.role not in roles], []
     for role in roles:
         token = JoinToken.new(())
-        kept = await backend_of(request).manager.vault.seal(SEALED_TOKEN, token.secret)
+        kept = await backend_of(request).manager.encryption.seal(SEALED_TOKEN, token.secret)
         shown.append(ShownToken(id=token.id, role=role, sealed=kept.sealed, key_id=kept.key_id))
         commands.append(token.command(role))
     if unlock_key is not None and set(view.cluster_locks) <= {row.lock_id}:

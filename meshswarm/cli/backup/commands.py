@@ -77,8 +77,8 @@ async def _received(
         writer = BackupWriter(out, lock, keys, contents)
         async for chunk in chunks:
             if chunk.body is not None:
-                told = codec.structure(chunk.body, Ending, lenient=True)
-                if writer.end() != told:
+                ending = codec.structure(chunk.body, Ending, lenient=True)
+                if writer.end() != ending:
                     raise Corrupt("the state has changed on its way from the manager")
                 return contents, writer.size
             writer.add(whole_of(chunk))

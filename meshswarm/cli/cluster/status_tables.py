@@ -75,8 +75,8 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
             f"this cluster has never started: the first start needs all managers{left}",
             "meshswarm help operations",
         )
-    if not heard and len(said) == len(answers) and (told := _lost_majority(said)):
-        return told
+    if not heard and len(said) == len(answers) and (found := _lost_majority(said)):
+        return found
     if not heard:
         return (
             "no manager leads: changes are refused until a majority of the managers can reach "
@@ -193,11 +193,11 @@ def differences(answers: Sequence[Answer]) -> list[tuple[str, str, int]]:
 def _diverged(answers: Sequence[Answer]) -> dict[str, int]:
     """Return the managers whose state differs from that of most managers, each with the last log
     entry at which it did."""
-    told = differences(answers)
+    found = differences(answers)
     return {
-        answer.name: max(at for _, other, at in told if other == answer.name)
+        answer.name: max(at for _, other, at in found if other == answer.name)
         for answer in answers
-        if sum(other == answer.name for _, other, _ in told) > len(answers) // 2
+        if sum(other == answer.name for _, other, _ in found) > len(answers) // 2
     }
 
 

@@ -46,7 +46,7 @@ class Forwarder:
     def __init__(self, client: Client, tell: Callable[[str], None]) -> None:
         self._links = list(client.links)
         self._tell = tell
-        self._told: str | None = None
+        self._reported: str | None = None
 
     async def serve(self, listener: socket.socket) -> None:
         """Forward connections until cancelled."""
@@ -123,9 +123,9 @@ class Forwarder:
         down.cancel()
 
     def _note(self, text: str) -> None:
-        if self._told != text:
+        if self._reported != text:
             self._tell(text)
-        self._told = text
+        self._reported = text
 
 
 async def _pass_down(chunks: AsyncIterator[Chunk], caller: socket.socket) -> None:

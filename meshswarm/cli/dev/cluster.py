@@ -88,13 +88,13 @@ async def _leader(client: Client, layout: Layout) -> ManagerStatus:
 
 async def _all_ready(client: Client, layout: Layout, tell: Callable[[str], None]) -> None:
     wanted = {node.name for node in layout.nodes()}
-    told: set[str] = set()
+    reported: set[str] = set()
     async with aclosing(client.watch(Table.NODES)) as views:
         async for view in views:
             ready = {n.name for n in view.nodes.values() if n.state is NodeState.READY}
-            for name in sorted(ready & wanted - told):
+            for name in sorted(ready & wanted - reported):
                 tell(f"{name} is ready")
-            told |= ready
+            reported |= ready
             if wanted <= ready:
                 return
 

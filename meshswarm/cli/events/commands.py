@@ -146,10 +146,10 @@ async def _tell(client: "Client", options: Options, wanted: Wanted, service: str
     view = await client.read(*_tables())
     is_meant = _chooser(view, service)
     known = [event for event in await _asked(client, view) if is_meant(event)]
-    told = wanted.chosen([*known, *(event for event in past(view) if is_meant(event))])
-    told.sort(key=lambda event: event.at_ms)
+    chosen = wanted.chosen([*known, *(event for event in past(view) if is_meant(event))])
+    chosen.sort(key=lambda event: event.at_ms)
     show = _shower(options)
-    show(told if wanted.tail is None else told[max(0, len(told) - wanted.tail) :])
+    show(chosen if wanted.tail is None else chosen[max(0, len(chosen) - wanted.tail) :])
     if wanted.follow:
         async with asyncio.TaskGroup() as group:
             group.create_task(

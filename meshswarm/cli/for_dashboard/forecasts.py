@@ -31,14 +31,14 @@ def what_if(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, obje
         found = forecast(view, question, now_ms())
         # Tasks that fail and restart by themselves are not part of the answer.
         rows = [row for row in slot_rows(found) if row.served]
-        told = {"node": node, **outcome(found, rows)}
+        shown = {"node": node, **outcome(found, rows)}
         if not number:
-            told |= {
+            shown |= {
                 "down_ms": question.policy.down_ms if kill else 0,
                 "start_ms": question.assumed.start_ms,
                 "span_ms": question.span_ms,
             }
-        yield "other" if number else "forecast", told
+        yield "other" if number else "forecast", shown
 
 
 def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:

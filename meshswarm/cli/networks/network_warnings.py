@@ -168,14 +168,14 @@ def in_one_line(stack: str, pairs: Sequence[Apart]) -> str:
     """Return one warning about several pairs, with the line that brings all services together."""
     called = Counter(pair.called for pair in pairs)
     most, _ = min(called.items(), key=lambda one: (-one[1], one[0]))
-    told = [
+    calls = [
         f"{in_words([pair.caller for pair in pairs if pair.called == name])} cannot reach {name}"
         for name in sorted(called, key=lambda name: (-called[name], name))
     ]
     reasons = list(dict.fromkeys(pair.reason for pair in pairs))
-    more = [f"and {len(told) - MOST_CALLED} more services"] if len(told) > MOST_CALLED else []
+    more = [f"and {len(calls) - MOST_CALLED} more services"] if len(calls) > MOST_CALLED else []
     return (
-        f"in {stack}, {', '.join(told[:MOST_CALLED] + more)}: {'; '.join(reasons[:MOST_CALLED])}. "
+        f"in {stack}, {', '.join(calls[:MOST_CALLED] + more)}: {'; '.join(reasons[:MOST_CALLED])}. "
         "Or run all on one node: x-meshswarm: "
         f"{{placement: {{affinity: [{most}]}}}} under all but {most}"
     )

@@ -226,10 +226,10 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
     is_other = not is_as_asked(wanted, service.spec.task)
     if not (rollout.is_under_way or went_back or is_other):
         return
-    whatif = PassState(view, max(goal.now_ms, view.clock_ms))
+    state = PassState(view, max(goal.now_ms, view.clock_ms))
     slots = slots_wanted(view, service)
-    standing = standing_of(whatif, service, slots)
-    if phase.is_active and (blocked := held_up(whatif, service, standing)):
+    standing = standing_of(state, service, slots)
+    if phase.is_active and (blocked := held_up(state, service, standing)):
         name = service.spec.name
         yield SlotProgress(name=name, service=name, state="held up", why=blocked)
         return

@@ -142,8 +142,8 @@ def _name(report: "WhyReport", slot: "SlotReport") -> str:
 
 def _ended(end: "Exit", times: int, moment_ms: int) -> str:
     said = end.message or end.reason.value
-    is_told = end.exit_code is None or f"exit code {end.exit_code}" in said
-    code = "" if is_told else f" with exit code {end.exit_code}"
+    is_mentioned = end.exit_code is None or f"exit code {end.exit_code}" in said
+    code = "" if is_mentioned else f" with exit code {end.exit_code}"
     where = "" if end.node is None else f" on {end.node}"
     when = f"{age(end.at_ms, moment_ms)} ago"
     often = f" {times} times, last" if times > 1 else ""

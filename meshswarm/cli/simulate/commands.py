@@ -312,11 +312,11 @@ def _managers(view: "View", answers: "Sequence[Answer]") -> "Managers":
     from meshswarm.model.node import NodeRole
 
     leader = leader_of(answers)
-    told = [answer.status for answer in answers if answer.status]
-    timeouts = [status.election_timeout_ms for status in told]
+    statuses = [answer.status for answer in answers if answer.status]
+    timeouts = [status.election_timeout_ms for status in statuses]
     return Managers(
         voters=frozenset(n.id for n in view.nodes.values() if n.role is NodeRole.MANAGER),
-        leader=leader.id if leader else next((status.leader_id for status in told), None),
+        leader=leader.id if leader else next((status.leader_id for status in statuses), None),
         election_ms=2 * max(timeouts, default=1_000),
     )
 
@@ -328,8 +328,8 @@ def _policy(answers: "Sequence[Answer]") -> "LivenessPolicy":
     from meshswarm.cli.cluster.status_tables import leader_of
     from meshswarm.control.nodes.liveness import LivenessPolicy
 
-    told = [answer.status for answer in answers if answer.status]
-    first = leader_of(answers) or next(iter(told), None)
+    statuses = [answer.status for answer in answers if answer.status]
+    first = leader_of(answers) or next(iter(statuses), None)
     known = {field.name for field in fields(LivenessPolicy)}
     settings = first.liveness if first else {}
     return LivenessPolicy(**{name: value for name, value in settings.items() if name in known})

@@ -235,9 +235,9 @@ def _how_long(ms: int, *, goes_on: bool) -> str:
 
 def _moves(moved: Sequence[Move]) -> str:
     """Describe the first moves, such as `2 from n2 to n3` for slot 2, and count the others."""
-    told = [_move(one) for one in moved[:MAX_NAMED]]
-    more = len(moved) - len(told)
-    return "; ".join([*told, *([f"{more} more"] if more > 0 else [])])
+    phrases = [_move(one) for one in moved[:MAX_NAMED]]
+    more = len(moved) - len(phrases)
+    return "; ".join([*phrases, *([f"{more} more"] if more > 0 else [])])
 
 
 def _move(one: Move) -> str:

@@ -65,15 +65,15 @@ async def _watch(client: Client, task: Task, name: str, cannot: str, *, is_quiet
     """Say which node is waited for, and raise an error once the node does not answer any more."""
     began = asyncio.get_running_loop().time()
     await asyncio.sleep(TOLD_S)
-    is_told = False
+    is_reported = False
     while True:
         node = await _node_of(client, task)
         silence = "" if node is None else _silence(node)
         if is_quiet and not silence:
             return
-        if node is not None and not is_told:
+        if node is not None and not is_reported:
             say(f"waiting for {node.name}, the node of {name}{silence and f': {silence}'}")
-            is_told = True
+            is_reported = True
         waited_s = asyncio.get_running_loop().time() - began
         if node is not None and node.state is NodeState.DOWN:
             raise Unavailable(f"{cannot}its node {node.name} is down", hint=_hint(task))

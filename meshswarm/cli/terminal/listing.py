@@ -210,5 +210,5 @@ class Changes:
         head, *lines = plain_table(names, rows)
         keys = {row[listing.key] for row in changed}
         found = zip(lines, listing.rows, strict=True)
-        told = [line for line, row in found if row[listing.key] in keys]
-        print("\n".join([head, *told] if headings else told), flush=True)
+        matching = [line for line, row in found if row[listing.key] in keys]
+        print("\n".join([head, *matching] if headings else matching), flush=True)

@@ -44,10 +44,10 @@ class ServiceProgress:
         """Return the remaining work in words: `updating: 2 outdated, 1 starting`."""
         if self.is_done:
             return "done"
-        told = [f"{number} {state}" for state, number in self.states[:STATES_MAX]]
+        counts = [f"{number} {state}" for state, number in self.states[:STATES_MAX]]
         if len(self.states) > STATES_MAX:
-            told.append("...")
-        return ": ".join(part for part in (self.phase, ", ".join(told)) if part)
+            counts.append("...")
+        return ": ".join(part for part in (self.phase, ", ".join(counts)) if part)
 
     def __str__(self) -> str:
         return f"{self.name}: {self.done} of {self.total} as wanted; {self.words()}"

@@ -89,16 +89,16 @@ def fit(
     cells.
     """
     kept = {n for n, column in enumerate(columns) if column.is_kept} or {0}
-    told = [n for n in range(len(columns)) if n in kept or _has_value(rows, n)]
+    filled = [n for n in range(len(columns)) if n in kept or _has_value(rows, n)]
     sizes = _sizes(columns, rows, length)
 
     def fits(numbers: Sequence[int]) -> bool:
         return sum(sizes[n] + GAP for n in numbers) - GAP <= width
 
-    if fits(told):
-        return Fit(beside=tuple(told))
-    notes = [n for n in told if columns[n].is_note]
-    shown = [n for n in told if n not in notes]
+    if fits(filled):
+        return Fit(beside=tuple(filled))
+    notes = [n for n in filled if columns[n].is_note]
+    shown = [n for n in filled if n not in notes]
     left_out: list[int] = []
     for number in reversed([n for n in shown if n not in kept]):
         if fits(shown):
@@ -151,13 +151,13 @@ def table_text(
 
     add(_line([column.heading for column in columns], chosen, sizes), "bold")
     for row in rows:
-        told = ["" if columns[n].is_note and cell == "-" else cell for n, cell in enumerate(row)]
+        shown = ["" if columns[n].is_note and cell == "-" else cell for n, cell in enumerate(row)]
         offset = at
         for number in chosen.beside:
-            if style := style_of(told[number]):
-                spans.append(Span(offset, offset + len(told[number]), style))
-            offset += len(told[number]) + sizes[number] - _length(told[number]) + GAP
-        add(_line(told, chosen, sizes))
+            if style := style_of(shown[number]):
+                spans.append(Span(offset, offset + len(shown[number]), style))
+            offset += len(shown[number]) + sizes[number] - _length(shown[number]) + GAP
+        add(_line(shown, chosen, sizes))
         for text, style in _below(columns, row, chosen.below, max(MIN_WIDTH, width - len(indent))):
             add(indent + text, style)
     return Text("\n".join(lines), spans=spans)
@@ -181,13 +181,13 @@ def _below(
     columns: Sequence[Heading], row: Sequence[str], numbers: Sequence[int], width: int
 ) -> Iterator[tuple[str, str]]:
     """Yield the lines below a row with their styles: its message, its past, then other values."""
-    told = [n for n in numbers if row[n] != "-"]
-    for number in reversed(told):
+    shown = [n for n in numbers if row[n] != "-"]
+    for number in reversed(shown):
         if columns[number].is_note:
             style = "" if columns[number] is columns[-1] else "dim"
             yield from ((line, style) for line in wrapped(row[number], width))
     line = ""
-    for value in (f"{columns[n].heading} {row[n]}" for n in told if not columns[n].is_note):
+    for value in (f"{columns[n].heading} {row[n]}" for n in shown if not columns[n].is_note):
         if line and len(line) + GAP + len(value) > width:
             yield line, "dim"
             line = ""

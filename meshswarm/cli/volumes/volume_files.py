@@ -25,17 +25,17 @@ async def warn_of_kept_files(
     """
     contents = {one.name: one for one in loaded.files if one.kind is FileKind.CONFIG}
     for service in services:
-        told: set[str] = set()
+        warned: set[str] = set()
         for use in _filled(service):
             content = contents.get(use.source)
-            if content is None or use.target in told:
+            if content is None or use.target in warned:
                 continue
             stored = await row_of(client, FileKind.CONFIG, use.source)
             if not isinstance(stored, Config):
                 continue
             if stored.version == use.version and stored.data == content.data:
                 continue
-            told.add(use.target)
+            warned.add(use.target)
             path = content.labels.get(PATH_LABEL, use.source)
             say(
                 f"warning: {service.name} does not get the changes in {path}: {use.target} is a "

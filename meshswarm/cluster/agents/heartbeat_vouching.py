@@ -33,7 +33,7 @@ class HeartbeatVouching:
         self._reports: deque[tuple[int, int]] = deque(maxlen=MAX_REPORTS)
         self._known: dict[NodeId, int] = {}
         """For each other manager, the time of the last report that it has acknowledged."""
-        self._beats: dict[NodeId, deque[tuple[int, int]]] = {}
+        self._heartbeats: dict[NodeId, deque[tuple[int, int]]] = {}
 
     def reporting(self, now_ms: int) -> int:
         """Note a new report of everything heard until now. Returns its number."""
@@ -47,16 +47,16 @@ class HeartbeatVouching:
             if number == sequence:
                 self._known[leader] = max(at_ms, self._known.get(leader, at_ms))
 
-    def heard(self, node_id: NodeId, beat: int, now_ms: int) -> None:
+    def heard(self, node_id: NodeId, heartbeat: int, now_ms: int) -> None:
         """Note a heartbeat with this number."""
-        if node_id in self._beats or len(self._beats) < MAX_NODES:
-            beats = self._beats.setdefault(node_id, deque(maxlen=MAX_BEATS))
-            beats.append((beat, now_ms))
+        if node_id in self._heartbeats or len(self._heartbeats) < MAX_NODES:
+            heartbeats = self._heartbeats.setdefault(node_id, deque(maxlen=MAX_BEATS))
+            heartbeats.append((heartbeat, now_ms))
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node whose session has ended. A new process of the node numbers its heartbeats
         anew."""
-        self._beats.pop(node_id, None)
+        self._heartbeats.pop(node_id, None)
 
     def vouched(self, node_id: NodeId, leader: NodeId | None) -> int:
         """Return the agent's newest heartbeat that the present leader knows of; 0 if there is
@@ -64,5 +64,7 @@ class HeartbeatVouching:
         if leader is None:
             return 0
         until_ms = None if leader == self._me else self._known.get(leader, -1)
-        beats = self._beats.get(node_id, ())
-        return max((n for n, at_ms in beats if until_ms is None or at_ms <= until_ms), default=0)
+        heartbeats = self._heartbeats.get(node_id, ())
+        return max(
+            (n for n, at_ms in heartbeats if until_ms is None or at_ms <= until_ms), default=0
+        )

@@ -52,7 +52,9 @@ class Relay:
         self._endpoint = endpoint
         self._managers = managers
         self._pipes: dict[tuple[NodeId, str], tuple[Link, str]] = {}
-        self.nodes = NodeRelay(endpoint, lambda: driver.hub.view, sessions.link_to, self._server_of)
+        self.nodes = NodeRelay(
+            endpoint, lambda: driver.feed.view, sessions.link_to, self._server_of
+        )
         endpoint.on_stream("logs", self._logs, roles=USERS)
         endpoint.on_stream("pipe", self._pipe, roles=USERS)
         endpoint.on_call("pipe.input", self._input, roles=USERS)
@@ -104,7 +106,7 @@ class Relay:
     async def _stats(self, request: Request) -> Reply:
         """Return the present resource usage of a node and its tasks, or its entry's status."""
         match request.body:
-            case {"node": str() as node_id} if NodeId(node_id) in self._driver.hub.view.nodes:
+            case {"node": str() as node_id} if NodeId(node_id) in self._driver.feed.view.nodes:
                 pass
             case _:
                 raise NotFound(
@@ -117,14 +119,14 @@ class Relay:
     def _check_stacks(self, request: Request) -> None:
         """Raise `Denied` if the task's service belongs to a stack that the client may not
         change."""
-        view, peer = self._driver.hub.view, request.peer
+        view, peer = self._driver.feed.view, request.peer
         task = _task(view, request)
         check_stacks([service_named(task.service_name, view)], peer.name, peer.access, view)
 
     # --- ways ---------------------------------------------------------------------------------
 
     def _way_to_task(self, request: Request) -> tuple[Link, str]:
-        task = _task(self._driver.hub.view, request)
+        task = _task(self._driver.feed.view, request)
         if task.node_id is None:
             raise NotFound(f"task {task.name} has no node yet, so it has no {request.method}")
         return self._way(task.node_id, request)
@@ -140,7 +142,7 @@ class Relay:
         if link is not None:
             return link, f"{AGENT}{request.method}"
         peer = self._server_of(node_id)
-        node = self._driver.hub.view.nodes.get(node_id)
+        node = self._driver.feed.view.nodes.get(node_id)
         if peer is None or request.peer.role is PeerRole.MANAGER:
             raise Unavailable(
                 f"no manager has a session with node {node.name if node else node_id}",

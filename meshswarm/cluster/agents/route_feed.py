@@ -53,9 +53,9 @@ class RouteFeed:
     """Serves routes. `others` returns the other managers."""
 
     def __init__(
-        self, hub: ChangeFeed, endpoint: Endpoint, others: Callable[[], Iterable[Peer]]
+        self, feed: ChangeFeed, endpoint: Endpoint, others: Callable[[], Iterable[Peer]]
     ) -> None:
-        self._hub, self._endpoint, self._others = hub, endpoint, others
+        self._feed, self._endpoint, self._others = feed, endpoint, others
         self._encoded: dict[Key, bytes] = {}
         self._index = -1
         """The log index of the routes in `_encoded`."""
@@ -71,11 +71,11 @@ class RouteFeed:
     async def run(self) -> None:
         """Follow the state from the first request on, until cancelled."""
         await self._is_needed.wait()
-        with self._hub.watching(frozenset(routes.KINDS)) as watch:
+        with self._feed.watching(frozenset(routes.KINDS)) as watch:
             self._watch = watch
             while True:
                 await watch.wait()
-                await self._derive(self._hub.view, watch.take()[1])
+                await self._derive(self._feed.view, watch.take()[1])
                 await asyncio.sleep(PAUSE_S * len(self._readers))
 
     async def _derive(self, view: View, changed: frozenset[Key] | None) -> None:
@@ -89,7 +89,7 @@ class RouteFeed:
         gone: set[Key] = set()
         waiting: set[NodeId | None] = set()
         while part := list(islice(keys, PART)):
-            await self._hub.turns.next(len(part) / PART)
+            await self._feed.turns.next(len(part) / PART)
             for key in part:
                 waiting.add(_preparing_node(view, key))
                 if (route := routes.route_of(view, key)) is None:
@@ -117,7 +117,7 @@ class RouteFeed:
 
     async def _serve(self, request: Request) -> AsyncIterator[Chunk]:
         """Yield all routes, then their changes. The last chunk of each round has the log index."""
-        await self._reach(self._hub.view.index)
+        await self._reach(self._feed.view.index)
         reader = self._readers[request.peer.id] = _Reader(request.peer.id, set(self._encoded))
         try:
             while len(reader.unsent) <= MAX_UNSENT:
@@ -129,7 +129,7 @@ class RouteFeed:
                         it or routes.encode_change(key, None) for key, it in islice(items, PART)
                     ]
                     data = b"".join([codec.array_head(len(part)), *part])
-                    await self._hub.turns.next(0.1)
+                    await self._feed.turns.next(0.1)
                     yield Chunk(index if at + PART >= len(keys) else None, in_parts(data))
                 await reader.news.wait()
             raise Unavailable(f"{request.peer.name} lags more than {MAX_UNSENT} routes behind")
@@ -171,7 +171,7 @@ class RouteFeed:
         return any(one.applied < index and self._is_live(one.node_id) for one in readers)
 
     def _is_live(self, node_id: NodeId) -> bool:
-        node = self._hub.view.nodes.get(node_id)
+        node = self._feed.view.nodes.get(node_id)
         return node is not None and node.state is not NodeState.DOWN
 
     async def _ask(self, manager: Peer, index: int) -> bool:

@@ -32,7 +32,7 @@ from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.mesh.shared_state import refused_twin
 from meshswarm.model.file import FileKind, FileUse
-from meshswarm.store.assignments import AssignmentChange, Encoder, SessionHello, Told
+from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments, SessionHello
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.handlers.files import is_for
 
@@ -76,7 +76,7 @@ class AgentSessions:
         awake_s: Callable[[], float],
         managers: Callable[[], tuple[Peer, ...]],
         settings: ClusterSettings,
-        vault: SecretEncryption,
+        encryption: SecretEncryption,
         epoch: Callable[[], int],
     ) -> None:
         self._driver = driver
@@ -86,9 +86,9 @@ class AgentSessions:
         self._awake_s = awake_s
         self._managers = managers
         self._settings = settings
-        self._vault = vault
+        self._encryption = encryption
         self._epoch = epoch
-        self._turns = driver.hub.turns
+        self._turns = driver.feed.turns
         self._serving: dict[NodeId, int] = {}
         self._serving_peers: dict[NodeId, Peer] = {}
         self._watches: dict[NodeId, Watch] = {}
@@ -100,13 +100,13 @@ class AgentSessions:
         self._askers: dict[NodeId, Peer] = {}
         """The managers that get the next report, at most `ANSWER_S` from now."""
         self._asked_at = -ASK_AGAIN_S
-        self.routes = RouteFeed(driver.hub, endpoint, lambda: self._others)
-        self._logins = RegistryLogins(endpoint, lambda: driver.hub.view, vault, managers)
+        self.routes = RouteFeed(driver.feed, endpoint, lambda: self._others)
+        self._logins = RegistryLogins(endpoint, lambda: driver.feed.view, encryption, managers)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
         endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
         endpoint.on_call(REMOVAL, self._confirm_removal, roles={PeerRole.REMOVED})
-        endpoint.on_notify(BEAT, self._on_beat)
+        endpoint.on_notify(BEAT, self._on_heartbeat)
         endpoint.on_notify(HEARD, self._on_heard, roles={PeerRole.MANAGER})
         endpoint.on_notify(HEARD_ACK, self._on_heard_ack, roles={PeerRole.MANAGER})
         endpoint.on_notify(ASK, self._on_ask, roles={PeerRole.MANAGER})
@@ -138,7 +138,7 @@ class AgentSessions:
     async def _keep_reporting(self) -> None:
         """Report to the other managers whom this one has heard, once in each heartbeat interval."""
         while True:
-            self._heard.forget(self._driver.hub.view.nodes.keys() | self._serving.keys())
+            self._heard.forget(self._driver.feed.view.nodes.keys() | self._serving.keys())
             self._tell(self._others)
             await asyncio.sleep(self._settings.beat_ms / 1_000)
 
@@ -185,18 +185,18 @@ class AgentSessions:
 
     # --- incoming messages --------------------------------------------------------------------
 
-    def _on_beat(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
+    def _on_heartbeat(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         match body:
             case [int() as incarnation, int() as sequence]:
                 pass
             case _:
-                raise codec.Undecodable(f"not a beat: {body!r:.100}")
+                raise codec.Undecodable(f"not a heartbeat: {body!r:.100}")
         if self._serving.get(peer.id) != incarnation:
             return
         now, core = self._awake_s(), self._driver.core
         self._heard.note(peer.id, now)
         self._vouching.heard(peer.id, sequence, _loop_ms())
-        if peer.id not in self._driver.hub.view.nodes and peer.id in self._watches:
+        if peer.id not in self._driver.feed.view.nodes and peer.id in self._watches:
             self._watches[peer.id].wake()  # to end the session, so that the node registers again
         if (asker := self._asked.pop(peer.id, None)) is not None:
             self._tell_soon(asker)
@@ -248,7 +248,7 @@ class AgentSessions:
         try:
             # From an old view, the agent would be told to stop tasks that it has just got.
             await self._proposals.read()
-            with self._driver.hub.watching_node(peer.id) as watch:
+            with self._driver.feed.watching_node(peer.id) as watch:
                 self._watches[peer.id] = watch
                 async for change in self._changes(peer.id, watch):
                     yield Chunk(self._epoch() or None, in_parts(change))
@@ -263,13 +263,13 @@ class AgentSessions:
     async def _changes(self, node_id: NodeId, watch: Watch) -> AsyncIterator[bytes]:
         """Yield all assignments of the node, then their changes, each as an encoded
         `AssignmentChange`."""
-        told = Told(node_id)
-        yield await self._encoded(told.all_in_parts(watch.take()[0]))
+        sent = SentAssignments(node_id)
+        yield await self._encoded(sent.all_in_parts(watch.take()[0]))
         while True:
             await watch.wait()
-            if node_id not in self._driver.hub.view.nodes:
+            if node_id not in self._driver.feed.view.nodes:
                 raise Unavailable("the cluster forgot this node while it was away")
-            change = await self._encoded(told.next_in_parts(*watch.take()))
+            change = await self._encoded(sent.next_in_parts(*watch.take()))
             if change:
                 yield change
                 await asyncio.sleep(GATHER_S)
@@ -287,7 +287,7 @@ class AgentSessions:
     async def _refuse_twin(self, peer: Peer, incarnation: int) -> None:
         """Raise `Conflict` if an older process of the node is alive and served by another
         manager."""
-        node = self._driver.hub.view.nodes.get(peer.id)
+        node = self._driver.feed.view.nodes.get(peer.id)
         server = self._heard.server_of(peer.id)
         others = (other for other in self._others if other.id not in (peer.id, self._endpoint.id))
         manager = next((other for other in others if other.id == server), None)
@@ -319,7 +319,7 @@ class AgentSessions:
 
     async def _confirm_removal(self, request: Request) -> Reply:
         """Confirm that a node was removed, and name the epoch of the state that says so."""
-        member = self._driver.hub.view.members.get(request.peer.id)
+        member = self._driver.feed.view.members.get(request.peer.id)
         if member is None or not member.is_removed:
             raise Unavailable("this manager does not know of the removal")
         return Reply(self._epoch())
@@ -332,18 +332,18 @@ class AgentSessions:
             case _:
                 raise Invalid("the request must have the kind, name and version of a file")
         use = FileUse(kind=FileKind(kind), source=name, target="", version=Version(version))
-        view = self._driver.hub.view
+        view = self._driver.feed.view
         if not is_for(view, request.peer.id, use):
             raise Denied(f"no task of {request.peer.name} uses {kind} {name}")
         content = view.content(use)
         if content is None:
             raise NotFound(f"{kind} {name} was removed")
-        return Reply(None, (self._vault.opened(content),))
+        return Reply(None, (self._encryption.opened(content),))
 
     async def _register(self, registration: RegisterNode) -> None:
         """Write the node's row unless it is up to date. Raises the error with which the cluster
         refuses the registration."""
-        node = self._driver.hub.view.nodes.get(registration.node_id)
+        node = self._driver.feed.view.nodes.get(registration.node_id)
         if (
             node is None
             or node.incarnation != registration.incarnation

@@ -35,16 +35,16 @@ class History:
 
         With `follow`, wait for further entries without end. Compacted entries are left out.
         """
-        applied = self._driver.hub.view.index
+        applied = self._driver.feed.view.index
         start = first if first is not None else applied - (tail if tail is not None else 50) + 1
         next_index = Index(max(1, start))
         while True:
-            applied = self._driver.hub.view.index
+            applied = self._driver.feed.view.index
             while next_index <= applied:
                 end = Index(min(applied + 1, next_index + PAGE))
                 entries = await self._journal.read(next_index, end, MAX_BYTES)
                 for entry in entries:
-                    yield line_of(entry, self._driver.hub.view)
+                    yield line_of(entry, self._driver.feed.view)
                 next_index = Index(entries[-1].index + 1) if entries else end
             if not follow:
                 return

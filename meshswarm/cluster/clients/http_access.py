@@ -35,11 +35,15 @@ class HttpAccess:
     """A part of each manager."""
 
     def __init__(
-        self, feed: ChangeFeed, proposals: Proposals, vault: SecretEncryption, endpoint: Endpoint
+        self,
+        feed: ChangeFeed,
+        proposals: Proposals,
+        encryption: SecretEncryption,
+        endpoint: Endpoint,
     ) -> None:
         self._feed = feed
         self._proposals = proposals
-        self._vault = vault
+        self._encryption = encryption
         self._authority: Authority | None = None
         endpoint.on_call(PUT, lambda asked: self._change(asked, PutCredential), {PeerRole.CLIENT})
         endpoint.on_call(END, lambda asked: self._change(asked, EndCredentials), {PeerRole.CLIENT})
@@ -48,7 +52,7 @@ class HttpAccess:
     async def authority(self) -> "Authority":
         """Return the cluster's certificate authority. Raises `Unavailable` without its key."""
         if self._authority is None:
-            seed = await self._vault.derived(b"http authority")
+            seed = await self._encryption.derived(b"http authority")
             name = "meshswarm.cluster.clients.http_authority"  # its library takes long to load
             module = await asyncio.to_thread(importlib.import_module, name)
             self._authority = module.Authority(seed)

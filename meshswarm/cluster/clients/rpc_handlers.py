@@ -94,7 +94,7 @@ class RpcHandlers:
         endpoint: Endpoint,
         managers: Callable[[NodeId], Peer | None],
         status: Callable[[], dict[str, object]],
-        vault: SecretEncryption,
+        encryption: SecretEncryption,
         name: str,
     ) -> None:
         self._driver = driver
@@ -102,8 +102,8 @@ class RpcHandlers:
         self._history = history
         self._managers = managers
         self._status = status
-        self._vault = vault
-        self._turns = driver.hub.turns
+        self._encryption = encryption
+        self._turns = driver.feed.turns
         self._name = name
         endpoint.set_needs(NEEDS)
         self._reports = Batching[tuple[bytes, str], Outcome](
@@ -152,7 +152,7 @@ class RpcHandlers:
             _check_agent(peer, command)
             return
         # This manager may be behind the change that created an object of the command.
-        view = await self._proposals.read() if peer.access.stacks else self._driver.hub.view
+        view = await self._proposals.read() if peer.access.stacks else self._driver.feed.view
         check_command(command, peer.name, peer.access, view)
 
     async def _submit_reports(self, reports: list[tuple[bytes, str]]) -> Sequence[Outcome]:
@@ -204,8 +204,8 @@ class RpcHandlers:
             case {"name": str() as name}, (bytes() as content,):
                 # The digest in the answer tells whether a guess of the content is right.
                 peer, secret = request.peer, Touched("secret", name)
-                check_stacks([secret], peer.name, peer.access, self._driver.hub.view)
-                sealed = await self._vault.seal(name, content)
+                check_stacks([secret], peer.name, peer.access, self._driver.feed.view)
+                sealed = await self._encryption.seal(name, content)
                 return Reply([sealed.digest, sealed.key_id], (sealed.sealed,))
             case _:
                 raise Invalid("a request to encrypt a secret must have its name and content")
@@ -224,7 +224,7 @@ class RpcHandlers:
 
     async def _read_old(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream this manager's name, then the tables as it knows them, without asking a leader."""
-        tables, view = visible(request.peer, _tables(request.body)), self._driver.hub.view
+        tables, view = visible(request.peer, _tables(request.body)), self._driver.feed.view
         if not view.index:  # a new or wiped disk says nothing about the cluster
             raise Unavailable(f"{self._name} has no data yet")
         yield Chunk(self._name)
@@ -248,14 +248,14 @@ class RpcHandlers:
     async def _watch_files(self, request: Request) -> AsyncIterator[Chunk]:
         """Stream the list of all configs or secrets whenever it changes."""
         kind = _file_kind(request)
-        told: list[FileRow] | None = None
+        sent: list[FileRow] | None = None
         await self._proposals.read()
-        with self._driver.hub.watching(FILE_TABLES) as watch:
+        with self._driver.feed.watching(FILE_TABLES) as watch:
             while True:
                 await watch.wait()
                 rows = listing(watch.take()[0], kind)
-                if rows != told:
-                    told = rows
+                if rows != sent:
+                    sent = rows
                     yield Chunk(None, (codec.encode(rows),))
                 await asyncio.sleep(FILES_GATHER_S)
 
@@ -263,7 +263,7 @@ class RpcHandlers:
         """Stream a copy of the tables, then deltas. A watcher that lags gets a new copy."""
         tables = visible(request.peer, _tables(request.body))
         await self._proposals.read()
-        with self._driver.hub.watching(tables) as watch:
+        with self._driver.feed.watching(tables) as watch:
             while True:
                 await watch.wait()
                 async with aclosing(self._pieces(*watch.take(), tables)) as pieces:
@@ -302,7 +302,7 @@ class RpcHandlers:
     async def _tell_applied(self, request: Request) -> Reply:
         """Return the last log index that this manager has applied. All later requests of a new
         client get higher indexes."""
-        return Reply(int(self._driver.hub.view.index))
+        return Reply(int(self._driver.feed.view.index))
 
     async def _tell_status(self, request: Request) -> Reply:
         return Reply(self._status())

@@ -24,8 +24,8 @@ Finish = Callable[[Sequence[Entry], Sequence[Applied]], None]
 class ApplyThread:
     """Applies entries in order, each to the feed's newest view."""
 
-    def __init__(self, hub: ChangeFeed, finish: Finish) -> None:
-        self._hub = hub
+    def __init__(self, feed: ChangeFeed, finish: Finish) -> None:
+        self._feed = feed
         self._finish = finish
         self._entries: deque[Entry] = deque()
         """The entries that are not finished yet. Raft's log holds them too, and so limits them."""
@@ -58,7 +58,7 @@ class ApplyThread:
             thread.shutdown(wait=False)
 
     async def _apply_some(self, thread: ThreadPoolExecutor) -> None:
-        view, some, size = self._hub.view, list[Entry](), 0
+        view, some, size = self._feed.view, list[Entry](), 0
         for entry in self._entries:
             some.append(entry)
             size += len(entry.data)
@@ -66,7 +66,7 @@ class ApplyThread:
                 break
         loop = asyncio.get_running_loop()
         results = await loop.run_in_executor(thread, EarlyApply().apply_all, view, some)
-        if self._hub.view is view:  # else a snapshot came meanwhile
+        if self._feed.view is view:  # else a snapshot came meanwhile
             for _ in some:
                 self._entries.popleft()
             self._finish(some, results)

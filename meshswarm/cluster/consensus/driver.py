@@ -56,7 +56,7 @@ class Driver:
         self,
         core: RaftCore,
         journal: Journal,
-        hub: ChangeFeed,
+        feed: ChangeFeed,
         settings: ClusterSettings,
         send: Callable[[Message], bool],
         call: Call,
@@ -65,12 +65,12 @@ class Driver:
         has_room: Callable[[NodeId], bool],
     ) -> None:
         self.core = core
-        self.hub = hub
+        self.feed = feed
         self.metrics = DriverMetrics()
         say = log.warning, log.error
-        self.abdication = LeaderFitness(core, journal.disk, settings, has_room, *say)
+        self.fitness = LeaderFitness(core, journal.disk, settings, has_room, *say)
         self.state_hash = RollingHash(
-            hub.view, window=settings.state_window, state_every_ms=settings.state_every_ms
+            feed.view, window=settings.state_window, state_every_ms=settings.state_every_ms
         )
         self._journal = journal
         self._failure: Exception | None = None
@@ -88,7 +88,7 @@ class Driver:
         self._is_turn_ending = False
         self.snapshots = Snapshots(
             core,
-            hub,
+            feed,
             journal,
             settings,
             call,
@@ -99,8 +99,8 @@ class Driver:
         )
         self._arrived: tuple[Stored, View] | None = None
         self._losses = LossNotes(journal)
-        self._foresight = EarlyApply()
-        self._thread = ApplyThread(hub, self._finish_for_thread)
+        self._early_apply = EarlyApply()
+        self._thread = ApplyThread(feed, self._finish_for_thread)
         self._applied: list[tuple[Index, asyncio.Future[None]]] = []
         self._role_listeners: list[Callable[[], None]] = []
 
@@ -140,7 +140,7 @@ class Driver:
             self._pump()
 
     def _tick(self, lag_s: float) -> None:
-        self.abdication.look(lag_s)
+        self.fitness.look(lag_s)
         self.core.tick()
         self._give_up_waiting()
 
@@ -220,7 +220,7 @@ class Driver:
         if ready.soft_state is not None:
             self._note_role()
         if self.core.leads and len(ready.entries) == 1 and self._applies_here():
-            self._foresight.look(self.hub.view, ready.entries)  # last, since nobody waits for it
+            self._early_apply.look(self.feed.view, ready.entries)  # last, since nobody waits for it
 
     def _save(self, ready: Ready, token: int, arrived: Stored | None) -> None:
         """Write to the journal. The messages that wait for the write are sent when it is
@@ -365,12 +365,12 @@ class Driver:
 
     def _applies_here(self) -> bool:
         """Return whether the next entries are applied on the event loop."""
-        is_small = len(self.hub.view.tasks) <= self._settings.max_tasks_on_loop
+        is_small = len(self.feed.view.tasks) <= self._settings.max_tasks_on_loop
         return is_small and not self._thread.is_busy
 
     def _apply(self, committed: Sequence[Entry]) -> None:
         if self._applies_here():
-            self._finish(committed, self._foresight.apply_all(self.hub.view, committed))
+            self._finish(committed, self._early_apply.apply_all(self.feed.view, committed))
         else:
             self._thread.add(committed)
 
@@ -387,16 +387,16 @@ class Driver:
                 self._settle(entry, applied.outcome)
             self.state_hash.note(applied.view, applied.outcome, applied.changed)
         view, changed = results[-1].view, (one.changed for one in results)
-        self.hub.publish(view, frozenset[Key]().union(*changed))
+        self.feed.publish(view, frozenset[Key]().union(*changed))
         self.core.applied(view.index)
         if any(entry.kind is EntryKind.CONF_CHANGE for entry in committed):
-            self.hub.wake(Table.MEMBERS)  # who is a manager also depends on Raft's membership
+            self.feed.wake(Table.MEMBERS)  # who is a manager also depends on Raft's membership
         self._wake_appliers(view.index)
         self.snapshots.note_applied(view.index)
 
     async def applied(self, index: Index) -> None:
         """Wait until everything up to `index` is applied here."""
-        if self.hub.view.index >= index:
+        if self.feed.view.index >= index:
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._applied.append((index, waiter))
@@ -450,12 +450,15 @@ class Driver:
                 )
         self._thread.forget()
         self.snapshots.installed(view.index)
-        self.hub.publish(view, None)
+        self.feed.publish(view, None)
         self.state_hash.restart(view)
         self.core.applied(view.index)
         self._wake_appliers(view.index)
         log.info("installed a snapshot index=%d term=%d", snapshot.meta.index, snapshot.meta.term)
         return stored
+
+    hub = property(lambda self: self.feed)  # the name up to release 0.3
+    abdication = property(lambda self: self.fitness)  # the name up to release 0.3
 
 
 def unconfirmed() -> OutcomeUnknown:

@@ -70,10 +70,10 @@ class Proposals:
         managers: Callable[[NodeId], Peer | None],
         settings: ClusterSettings,
         name: str,
-        sieve: VersionFilter,
+        version_filter: VersionFilter,
     ) -> None:
         self._driver = driver
-        self._sieve = sieve
+        self._version_filter = version_filter
         self._endpoint = endpoint
         self._managers = managers
         self._settings = settings
@@ -113,7 +113,7 @@ class Proposals:
         """
         unsure: OutcomeUnknown | None = None
         deadline = self._deadline()
-        command = self._sieve.sifted(command)
+        command = self._version_filter.sifted(command)
         while True:
             try:
                 leader = await self._leader(deadline)
@@ -143,7 +143,7 @@ class Proposals:
         Every command goes this way. Raises `NotLeader` if this manager does not lead.
         """
         deadline = self._deadline() if deadline is None else deadline
-        command = self._sieve.sifted(command)
+        command = self._version_filter.sifted(command)
         entry = LogEntry(at_ms=self.log_time_ms(), by=by, request=request, command=command)
         done: asyncio.Future[Outcome | Unavailable] = asyncio.get_running_loop().create_future()
 
@@ -168,7 +168,7 @@ class Proposals:
 
         Older managers get only the parts of the command that they know.
         """
-        known = self._sieve.sifted_own(command)
+        known = self._version_filter.sifted_own(command)
         if known is not None:
             await self.append(encode_command(known), None, self._name)
 
@@ -184,7 +184,7 @@ class Proposals:
         """
         now = self._now()
         went_on_ms = self._log_ms + 1_000 * (now - self._log_set_s) if self._log_ms else 0.0
-        self._log_ms = max(went_on_ms, self._driver.hub.view.clock_ms, self._wall_ms())
+        self._log_ms = max(went_on_ms, self._driver.feed.view.clock_ms, self._wall_ms())
         self._log_set_s = now
         return int(self._log_ms)
 
@@ -273,7 +273,7 @@ class Proposals:
                 await self._driver.applied(index)
         except TimeoutError:
             raise Unavailable(f"this manager has not applied entry {index} yet") from None
-        return self._driver.hub.view
+        return self._driver.feed.view
 
     async def ask_leader(self, method: str, body: object) -> Reply | None:
         """Return the leader's answer; None if this manager leads. Raises `Unavailable`."""

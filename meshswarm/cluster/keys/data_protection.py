@@ -174,7 +174,7 @@ class DataProtection:
         """Protect the data until cancelled."""
         if self._journal.keys is None:
             return
-        with self._driver.hub.watching(frozenset({Table.CLUSTER_LOCKS, Table.MEMBERS})) as watch:
+        with self._driver.feed.watching(frozenset({Table.CLUSTER_LOCKS, Table.MEMBERS})) as watch:
             while True:
                 watch.take()
                 pause_s = await self._tried(self._journal.keys)

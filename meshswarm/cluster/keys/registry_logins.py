@@ -25,12 +25,12 @@ class RegistryLogins:
         self,
         endpoint: Endpoint,
         view: Callable[[], View],
-        vault: SecretEncryption,
+        encryption: SecretEncryption,
         managers: Callable[[], tuple[Peer, ...]],
     ) -> None:
         self._endpoint = endpoint
         self._view = view
-        self._vault = vault
+        self._encryption = encryption
         self._managers = managers
         endpoint.on_call(LOGIN, self._give, roles=NODES)
         endpoint.on_call(RESOLVE, self._resolve, roles={PeerRole.CLIENT, PeerRole.MANAGER})
@@ -65,4 +65,4 @@ class RegistryLogins:
 
     def _opened(self, view: View, host: str) -> tuple[bytes]:
         row = view.registry_logins[host]
-        return (self._vault.unsealed(sealed_name(host), row.sealed, row.key_id),)
+        return (self._encryption.unsealed(sealed_name(host), row.sealed, row.key_id),)

@@ -144,7 +144,7 @@ class MemberChanges:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        with self._driver.hub.watching(frozenset({Table.MEMBERS})) as watch:
+        with self._driver.feed.watching(frozenset({Table.MEMBERS})) as watch:
             while True:
                 watch.take()
                 is_busy = self._driver.core.leads and await self._look()
@@ -163,7 +163,7 @@ class MemberChanges:
 
     async def _step(self) -> bool:
         """Do the next thing. Returns whether there may be more to do."""
-        view, conf = self._driver.hub.view, self._driver.core.status().conf
+        view, conf = self._driver.feed.view, self._driver.core.status().conf
         unknown = self._membership.unknown_to(view.members)
         if unknown:
             rows = tuple(

@@ -48,12 +48,12 @@ class Rosters:
         return Reply(None, (codec.encode(roster_of(self._membership, request.peer.id)),))
 
     async def _serve(self, request: Request) -> AsyncIterator[Chunk]:
-        told: Roster | None = None
+        sent: Roster | None = None
         with self._membership.watching() as news:
             while True:
                 news.clear()
                 roster = roster_of(self._membership, request.peer.id)
-                if roster != told:
-                    told = roster
+                if roster != sent:
+                    sent = roster
                     yield Chunk(None, (codec.encode(roster),))
                 await news.wait()

@@ -34,7 +34,7 @@ async def lead_upgrade(
 ) -> None:
     """Take over from leaders of an earlier release, until all managers are upgraded."""
     while True:
-        view, own = driver.hub.view, driver.core.id
+        view, own = driver.feed.view, driver.core.id
         if own in view.nodes and behind(view, managers(), WITH_RESTARTS) is None:
             return
         if takes_over(view, own, driver.core.leader):

@@ -43,7 +43,7 @@ class Snapshots:
     def __init__(
         self,
         core: RaftCore,
-        hub: ChangeFeed,
+        feed: ChangeFeed,
         journal: Journal,
         settings: ClusterSettings,
         call: Call,
@@ -54,7 +54,7 @@ class Snapshots:
         install: Install,
     ) -> None:
         self._core = core
-        self._hub = hub
+        self._feed = feed
         self._journal = journal
         self._settings = settings
         self._newest = newest
@@ -106,12 +106,12 @@ class Snapshots:
             self._is_due.set()
 
     async def _take(self) -> None:
-        index, meta = self._hub.view.index, self._core.snapshot_meta()
+        index, meta = self._feed.view.index, self._core.snapshot_meta()
         assert index == meta.index, f"the view is at {index}, the core at {meta.index}"
         keep = self._core.entries_within(
             meta.index, self._settings.trailing_entries, TRAILING_BYTES
         )
-        await self._journal.save_snapshot(meta, self._counted(self._hub.view), keep=keep)
+        await self._journal.save_snapshot(meta, self._counted(self._feed.view), keep=keep)
         if meta.index > self._newest:
             self._newest = meta.index
             self._core.compact(meta, keep=keep)

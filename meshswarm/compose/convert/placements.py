@@ -88,26 +88,26 @@ def placement_of(
 ) -> Placement:
     """Return the placement from `deploy.placement` and `x-meshswarm.placement`."""
     placed: Section | None = deploy.get("placement")
-    wished: Section | None = own.get("placement") if own else None
+    extension: Section | None = own.get("placement") if own else None
     defaults = Placement()
     preferences = placed.get("preferences", ()) if placed else ()
-    if wished and "max_skew" in wished.places:
+    if extension and "max_skew" in extension.places:
         mode: Mode = deploy.get("mode", Mode.REPLICATED)
         if mode.is_global:
-            wished.at("max_skew").fault("a global service has one task on every node")
+            extension.at("max_skew").fault("a global service has one task on every node")
         elif not preferences and not (placed and placed.is_wrong("preferences")):
-            wished.at("max_skew").fault(
+            extension.at("max_skew").fault(
                 "needs a label to go by, as in `deploy.placement: {preferences: "
                 "[{spread: node.labels.zone}]}`"
             )
     return Placement(
-        strategy=wished.get("strategy", defaults.strategy) if wished else defaults.strategy,
+        strategy=extension.get("strategy", defaults.strategy) if extension else defaults.strategy,
         spread_over=tuple(key for one in preferences if (key := _preference(one)) is not None),
-        max_skew=wished.get("max_skew", 0) if wished else 0,
+        max_skew=extension.get("max_skew", 0) if extension else 0,
         max_replicas_per_node=placed.get("max_replicas_per_node", 0) if placed else 0,
         affinities=(
-            *_affinities(wished, "affinity", False, stack, services),
-            *_affinities(wished, "anti_affinity", True, stack, services),
+            *_affinities(extension, "affinity", False, stack, services),
+            *_affinities(extension, "anti_affinity", True, stack, services),
         ),
     )
 
@@ -120,10 +120,10 @@ def _preference(one: Section) -> str | None:
 
 
 def _affinities(
-    wished: Section | None, key: str, is_apart: bool, stack: str, services: Collection[str]
+    extension: Section | None, key: str, is_apart: bool, stack: str, services: Collection[str]
 ) -> list[Affinity]:
     found: list[Affinity] = []
-    for name, is_required, place in wished.get(key, ()) if wished else ():
+    for name, is_required, place in extension.get(key, ()) if extension else ():
         if any(rule.service == _full_name(name, stack, services) for rule in found):
             place.fault(f"names `{name:.80}` twice")
         full = _full_name(name, stack, services)

@@ -165,17 +165,17 @@ def parse(data: bytes, report: Report, origin: Origin = MAIN) -> tuple[Node, ...
 
     Duplicate keys are reported as errors, and the first one is kept.
     """
-    told = report.at(origin.file)
-    text = decode(data, told)
+    in_file = report.at(origin.file)
+    text = decode(data, in_file)
     if text is None:
         return ()
     try:
-        return _Composer(told, origin).compose(_events(text))
+        return _Composer(in_file, origin).compose(_events(text))
     except _Broken as error:
-        told.fault(error.line, "", f"not YAML: {error.reason}")
+        in_file.fault(error.line, "", f"not YAML: {error.reason}")
     except (ValueError, IndexError, AssertionError, OverflowError) as error:
         # Some malformed escapes and directives make the parser fail with other exceptions.
-        told.fault(0, "", f"not YAML: {error!r}")
+        in_file.fault(0, "", f"not YAML: {error!r}")
     except _Stop:
         pass
     return ()

@@ -33,9 +33,9 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
     Yield nothing if no rollout is under way and all slots have the current revision.
     """
     rollout = view.rollouts.get(service.id)
-    whatif = PassState(view, now_ms)
-    standing = standing_of(whatif, service, slots)
-    blocked = held_up(whatif, service, standing)
+    state = PassState(view, now_ms)
+    standing = standing_of(state, service, slots)
+    blocked = held_up(state, service, standing)
     if rollout is None or rollout.phase is RolloutPhase.COMPLETED:
         yield from _left_over(service, standing, len(slots))
     elif rollout.phase is RolloutPhase.ROLLED_BACK:
@@ -52,41 +52,41 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
             )
             yield f"`meshswarm service resume {name}` continues it{back}"
         else:
-            yield blocked or _next(whatif, service, rollout, standing)
-            yield _deadline(whatif, service, rollout)
+            yield blocked or _next(state, service, rollout, standing)
+            yield _deadline(state, service, rollout)
             return
     if blocked:
         yield blocked
 
 
-def held_up(whatif: PassState, service: Service, standing: Standing) -> str:
+def held_up(state: PassState, service: Service, standing: Standing) -> str:
     """Return why no slot can get the current revision, and what would help.
 
     Return "" if a slot can get it, or is getting it now.
     """
     slots = standing.outdated[:MAX_OBSTACLES]
-    if standing.busy or not slots or unmet(whatif.view, service, for_rollout=True) is not None:
+    if standing.busy or not slots or unmet(state.view, service, for_rollout=True) is not None:
         return ""
     against = ""
     for slot in slots:
-        against = obstacle(whatif, service, slot)
+        against = obstacle(state, service, slot)
         if not against:
             return ""
     said = f"revision {service.revision} cannot start: {against}"
-    helps = _what_helps(whatif, service, slots[-1])
+    helps = _what_helps(state, service, slots[-1])
     return f"{said}; {helps}" if helps else said
 
 
-def _what_helps(whatif: PassState, service: Service, slot: Slot) -> str:
+def _what_helps(state: PassState, service: Service, slot: Slot) -> str:
     """Return the change with which the slot's new task would find a node; "" if none is known.
 
     Only the order of the update and published ports are looked at.
     """
     name, spec = service.spec.name, service.spec.task
-    if starts_first(whatif.view, service, slot):
+    if starts_first(state.view, service, slot):
         own = frozenset(task.id for task in slot.tasks)
-        if not why_nowhere(whatif, spec, name, own, only=slot.node_id):
-            rollout = whatif.view.rollouts.get(service.id)
+        if not why_nowhere(state, spec, name, own, only=slot.node_id):
+            rollout = state.view.rollouts.get(service.id)
             option = "--rollback-order" if rollout and rollout.phase.goes_back else "--order"
             return (
                 "start-first needs room for one extra task; "
@@ -95,10 +95,10 @@ def _what_helps(whatif: PassState, service: Service, slot: Slot) -> str:
     wanted = needed_ports(spec)
     takers = [
         other.spec.name
-        for other in whatif.view.sorted_services()
+        for other in state.view.sorted_services()
         if other.id != service.id and wanted & needed_ports(other.spec.task)
     ]
-    if not takers and fixed_ports(spec) and service.spec.replicas > len(whatif.view.nodes):
+    if not takers and fixed_ports(spec) and service.spec.replicas > len(state.view.nodes):
         return "each task needs a node of its own, since they publish the same port"
     if not takers:
         return ""
@@ -153,31 +153,31 @@ def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
     return f"{what}; {len(standing.well)} of {slots} slots are healthy{failed}{said}"
 
 
-def _next(whatif: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
+def _next(state: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
     """Return the present step of the rollout, or the reason why it waits."""
     if standing.busy:
         names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy[:MAX_NAMED]]
         more = len(standing.busy) - len(names)
         listed = ", ".join(names) + (f" and {more} more" if more > 0 else "")
         return f"it waits until {listed} {'are' if len(standing.busy) > 1 else 'is'} healthy"
-    if rollout.not_before_ms > whatif.now_ms:
-        wait_ms = rollout.not_before_ms - whatif.now_ms
+    if rollout.not_before_ms > state.now_ms:
+        wait_ms = rollout.not_before_ms - state.now_ms
         return f"the next slot has its turn in {span(wait_ms)}, after the delay"
-    held = unmet(whatif.view, service, for_rollout=True) if standing.outdated else None
+    held = unmet(state.view, service, for_rollout=True) if standing.outdated else None
     if held is not None:
         return f"it {held.message}"
     if standing.outdated:
         return "the next slot has its turn now"
-    monitor_s = policy_of(whatif.view, service).monitor_s
+    monitor_s = policy_of(state.view, service).monitor_s
     return f"every slot is healthy, and is watched until it has run for {span(monitor_s * 1_000)}"
 
 
-def _deadline(whatif: PassState, service: Service, rollout: Rollout) -> str:
+def _deadline(state: PassState, service: Service, rollout: Rollout) -> str:
     """Return when the rollout gives up, and what it does then."""
-    policy = policy_of(whatif.view, service)
-    held_ms = held_since_ms(whatif.view, service, whatif.now_ms)
+    policy = policy_of(state.view, service)
+    held_ms = held_since_ms(state.view, service, state.now_ms)
     began_ms = max(rollout.progressed_at_ms, rollout.not_before_ms, held_ms)
-    left_ms = policy.progress_deadline_s * 1_000 - (whatif.now_ms - began_ms)
+    left_ms = policy.progress_deadline_s * 1_000 - (state.now_ms - began_ms)
     goes_back = policy.failure_action is FailureAction.ROLLBACK and not rollout.phase.goes_back
     then = f"goes back to revision {rollout.stable_revision}" if goes_back else "pauses"
     return f"if no further slot becomes healthy within {span(left_ms)}, it {then}"

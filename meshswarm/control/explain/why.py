@@ -96,7 +96,7 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
     slots = slots_wanted(view, service)
     broken = [slot for slot in slots if not needs_nothing(view, service, slot)]
     unwell = {id(slot) for slot in broken}
-    told = [
+    listed = [
         slot
         for slot in slots
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
@@ -105,8 +105,8 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
-        summary=tuple(summary_of(view, service, slots, broken, len(told) - len(broken), now_ms)),
-        slots=tuple(_report(view, service, slot, now_ms) for slot in told),
+        summary=tuple(summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)),
+        slots=tuple(_report(view, service, slot, now_ms) for slot in listed),
     )
 
 

@@ -36,15 +36,15 @@ STOPPING_MS = 200
 """How often to check a job whose queued run waits until the present one has stopped."""
 
 
-def fire_jobs(whatif: PassState) -> None:
+def fire_jobs(state: PassState) -> None:
     """Decide the due fire of every job, and forget old runs."""
-    for job_id in sorted(whatif.view.jobs):
-        if whatif.is_full:
-            whatif.wake(whatif.now_ms)
+    for job_id in sorted(state.view.jobs):
+        if state.is_full:
+            state.wake(state.now_ms)
             return
-        _forget_runs(whatif, job_id)
-        _queue(whatif, job_id)
-        _fire(whatif, job_id)
+        _forget_runs(state, job_id)
+        _queue(state, job_id)
+        _fire(state, job_id)
 
 
 def next_fire_ms(job: Job) -> int | None:
@@ -59,18 +59,18 @@ def next_fire_ms(job: Job) -> int | None:
         return None
 
 
-def _fire(whatif: PassState, job_id: JobId) -> None:
+def _fire(state: PassState, job_id: JobId) -> None:
     """Decide the job's due fire, and compute its next one."""
-    job = whatif.view.jobs[job_id]
+    job = state.view.jobs[job_id]
     schedule = job.spec.schedule
     if schedule is None or job.is_paused:
         return
-    if job.next_fire_ms is not None and job.next_fire_ms <= whatif.now_ms:
-        scheduled_ms, is_last = _last_due(schedule, job, whatif.now_ms)
-        verdict, message = _verdict(whatif, job, schedule, scheduled_ms)
+    if job.next_fire_ms is not None and job.next_fire_ms <= state.now_ms:
+        scheduled_ms, is_last = _last_due(schedule, job, state.now_ms)
+        verdict, message = _verdict(state, job, schedule, scheduled_ms)
         if not is_last:
             verdict, message = FireVerdict.SKIP, f"more than {MAX_MISSED} fires were missed"
-        whatif.decide_fire(
+        state.decide_fire(
             DecideFire(
                 job_id=job_id,
                 edition=job.edition,
@@ -79,14 +79,14 @@ def _fire(whatif: PassState, job_id: JobId) -> None:
                 message=message,
             )
         )
-        job = whatif.view.jobs[job_id]
-    if job.next_fire_ms is None and not whatif.is_full:
+        job = state.view.jobs[job_id]
+    if job.next_fire_ms is None and not state.is_full:
         planned_ms = next_fire_ms(job)
         if planned_ms is not None:
-            whatif.do(PlanFire(job_id=job_id, edition=job.edition, next_fire_ms=planned_ms))
-            job = whatif.view.jobs[job_id]
+            state.do(PlanFire(job_id=job_id, edition=job.edition, next_fire_ms=planned_ms))
+            job = state.view.jobs[job_id]
     if job.next_fire_ms is not None:
-        whatif.wake(max(job.next_fire_ms, whatif.now_ms))
+        state.wake(max(job.next_fire_ms, state.now_ms))
 
 
 def _last_due(schedule: Schedule, job: Job, now_ms: int) -> tuple[int, bool]:
@@ -105,15 +105,15 @@ def _last_due(schedule: Schedule, job: Job, now_ms: int) -> tuple[int, bool]:
 
 
 def _verdict(
-    whatif: PassState, job: Job, schedule: Schedule, scheduled_ms: int
+    state: PassState, job: Job, schedule: Schedule, scheduled_ms: int
 ) -> tuple[FireVerdict, str]:
     """Return what happens to the fire, and the reason if it is skipped."""
-    late_ms = whatif.now_ms - scheduled_ms
+    late_ms = state.now_ms - scheduled_ms
     limit_ms = _deadline_ms(schedule)
     if limit_ms is not None and late_ms > limit_ms:
         late = f"it would have started {late_ms / 1_000:.0f} s late"
         return FireVerdict.SKIP, f"{late}, and its limit is {limit_ms / 1_000:g} s"
-    view = whatif.view
+    view = state.view
     active = active_runs(view, job.id)
     if len(view.services) >= MAX_SERVICES:
         return FireVerdict.SKIP, f"the cluster has {MAX_SERVICES} services, its limit"
@@ -136,16 +136,16 @@ def _deadline_ms(schedule: Schedule) -> int | None:
     return ON_TIME_MS if schedule.missed_fires is MissedFires.SKIP else None
 
 
-def _queue(whatif: PassState, job_id: JobId) -> None:
+def _queue(state: PassState, job_id: JobId) -> None:
     """Start the queued run if no run is under way; stop the present run if the queued one replaces
     it."""
-    job = whatif.view.jobs[job_id]
+    job = state.view.jobs[job_id]
     schedule = job.spec.schedule
     if job.queued_ms is None or schedule is None:
         return
-    active = active_runs(whatif.view, job_id)
+    active = active_runs(state.view, job_id)
     if not active:
-        whatif.decide_fire(
+        state.decide_fire(
             DecideFire(
                 job_id=job_id,
                 edition=job.edition,
@@ -154,15 +154,15 @@ def _queue(whatif: PassState, job_id: JobId) -> None:
             )
         )
         return
-    whatif.wake(whatif.now_ms + STOPPING_MS)
+    state.wake(state.now_ms + STOPPING_MS)
     if schedule.concurrency is Concurrency.REPLACE:
         for run in active:
             if not run.phase.is_over:
-                _replace(whatif, run)
+                _replace(state, run)
 
 
-def _replace(whatif: PassState, run: Run) -> None:
-    whatif.do(
+def _replace(state: PassState, run: Run) -> None:
+    state.do(
         SetRun(
             service_id=run.service_id,
             edition=run.edition,
@@ -194,10 +194,10 @@ def _still_stops(view: View, run: Run) -> bool:
     return any(not view.tasks[task_id].status.state.is_terminal for task_id in ids)
 
 
-def _forget_runs(whatif: PassState, job_id: JobId) -> None:
+def _forget_runs(state: PassState, job_id: JobId) -> None:
     """Forget the oldest ended runs, except for as many complete and failed ones as the job
     keeps. Alerts need the last result, so that stays too while they have a receiver."""
-    view, spec = whatif.view, whatif.view.jobs[job_id].spec
+    view, spec = state.view, state.view.jobs[job_id].spec
     needed = last_result(view, view.jobs[job_id]) if view.alert_receivers else None
     over = [run for run in view.runs_of(job_id) if run.phase.is_over]
     for phase, kept in (
@@ -207,4 +207,4 @@ def _forget_runs(whatif: PassState, job_id: JobId) -> None:
         runs = [run for run in over if run.phase is phase]
         for run in runs[: max(0, len(runs) - kept)]:
             if run is not needed and not _still_stops(view, run) and not _is_waited_for(view, run):
-                whatif.do(ForgetRun(service_id=run.service_id))
+                state.do(ForgetRun(service_id=run.service_id))

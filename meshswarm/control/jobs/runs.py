@@ -67,50 +67,50 @@ class Tally:
         return len(self.open) + self.more.under_way + self.more.missing
 
 
-def reconcile_run(whatif: PassState, service: Service) -> list[CreateTask]:
+def reconcile_run(state: PassState, service: Service) -> list[CreateTask]:
     """Continue, stop or end the run; return the new tasks that still need a node."""
-    run = whatif.view.runs[service.id]
+    run = state.view.runs[service.id]
     if service.spec.backup is not None:
-        _watch_backup(whatif, service, run)
+        _watch_backup(state, service, run)
         return []
-    return _run_tasks(whatif, service, run)
+    return _run_tasks(state, service, run)
 
 
-def _run_tasks(whatif: PassState, service: Service, run: Run) -> list[CreateTask]:
-    _remove_earlier_runs(whatif, service)
-    if whatif.is_full:
+def _run_tasks(state: PassState, service: Service, run: Run) -> list[CreateTask]:
+    _remove_earlier_runs(state, service)
+    if state.is_full:
         return []
-    tally = _tally(whatif, service)
-    run = _judged(whatif, service, run, tally)
-    if run != whatif.view.runs[service.id]:
-        _write(whatif, run)
+    tally = _tally(state, service)
+    run = _judged(state, service, run, tally)
+    if run != state.view.runs[service.id]:
+        _write(state, run)
     if run.phase is RunPhase.FAILED:
-        _stop(whatif, tally.open)
-        _stop(whatif, whatif.slots_of(service.id).first_under_way(whatif.room + 1))
-    return [] if run.phase.is_over else _fill(whatif, service, tally)
+        _stop(state, tally.open)
+        _stop(state, state.slots_of(service.id).first_under_way(state.room + 1))
+    return [] if run.phase.is_over else _fill(state, service, tally)
 
 
-def _fill(whatif: PassState, service: Service, tally: Tally) -> list[CreateTask]:
+def _fill(state: PassState, service: Service, tally: Tally) -> list[CreateTask]:
     """Continue the open slots; return the new tasks that still need a node."""
     room = service.spec.max_concurrent or tally.all_open
     room -= tally.more.under_way + sum(_is_under_way(slot) for slot in tally.open)
     drafts: list[CreateTask] = []
-    held = unmet(whatif.view, service)
+    held = unmet(state.view, service)
     for slot in tally.open:
-        if len(drafts) > whatif.room:
+        if len(drafts) > state.room:
             break  # The pass is full once these are placed; the next pass does the rest.
         is_new = not _is_under_way(slot)
         if is_new and (room <= 0 or (held is not None and not _was_begun(slot, service))):
             continue
-        if _leave_drained_node(whatif, slot):
+        if _leave_drained_node(state, slot):
             continue
-        made = keep(whatif, service, slot)
+        made = keep(state, service, slot)
         if made is not None:
             room -= is_new
             drafts.append(made)
     for made in drafts:
         if made.node_id is not None:
-            whatif.do(made)
+            state.do(made)
     return [made for made in drafts if made.node_id is None]
 
 
@@ -148,37 +148,37 @@ def why_failed(view: View, service: Service, slot: Slot) -> str | None:
 # --- slots --------------------------------------------------------------------------------------
 
 
-def _remove_earlier_runs(whatif: PassState, service: Service) -> None:
-    slots = whatif.slots_of(service.id).superseded(whatif.room + 1)
+def _remove_earlier_runs(state: PassState, service: Service) -> None:
+    slots = state.slots_of(service.id).superseded(state.room + 1)
     old = (task for slot in slots for task in slot.tasks if task.revision != service.revision)
-    remove(whatif, slots_of(old))
+    remove(state, slots_of(old))
 
 
-def _tally(whatif: PassState, service: Service) -> Tally:
+def _tally(state: PassState, service: Service) -> Tally:
     """Return the slots that must complete, and remove all others."""
-    known = whatif.slots_of(service.id)
+    known = state.slots_of(service.id)
     if service.spec.mode.is_global:
-        wanted, unwanted = slots_by_node(whatif, service, known.everyone())
-        remove(whatif, unwanted)
-        return tally_of(whatif.view, service, wanted)
-    remove(whatif, known.numbered(known.surplus.beyond(service.spec.replicas, whatif.room + 1)))
-    return _numbered_tally(whatif, service)
+        wanted, unwanted = slots_by_node(state, service, known.everyone())
+        remove(state, unwanted)
+        return tally_of(state.view, service, wanted)
+    remove(state, known.numbered(known.surplus.beyond(service.spec.replicas, state.room + 1)))
+    return _numbered_tally(state, service)
 
 
-def _numbered_tally(whatif: PassState, service: Service) -> Tally:
+def _numbered_tally(state: PassState, service: Service) -> Tally:
     """List a replicated job's slots that may need a command, and its first failed slot; count the
     others."""
-    known, replicas = whatif.slots_of(service.id), service.spec.replicas
+    known, replicas = state.slots_of(service.id), service.spec.replicas
     leaving = takewhile(lambda number: number <= replicas, known.left)
     shown = known.finished.failed.first(1)
     slots = [slot for slot in known.others() if slot.number]  # the job may have been global
     slots += known.numbered((*leaving, *shown))
-    slots += [Slot(number=number) for number in islice(known.free(replicas), whatif.room + 1)]
+    slots += [Slot(number=number) for number in islice(known.free(replicas), state.room + 1)]
     slots.sort(key=lambda slot: slot.number)
     complete, failed = len(known.finished.complete), len(known.finished.failed) - len(shown)
     missing = replicas - len(slots) - complete - failed - known.under_way
     more = Unlisted(complete=complete, failed=failed, under_way=known.under_way, missing=missing)
-    return evolve(tally_of(whatif.view, service, slots), more=more)
+    return evolve(tally_of(state.view, service, slots), more=more)
 
 
 def _was_begun(slot: Slot, service: Service) -> bool:
@@ -190,42 +190,42 @@ def _is_under_way(slot: Slot) -> bool:
     return slot.live is not None or bool(slot.stopping)
 
 
-def _leave_drained_node(whatif: PassState, slot: Slot) -> bool:
+def _leave_drained_node(state: PassState, slot: Slot) -> bool:
     """Stop a task that must leave its node; return whether it was stopped.
 
     A task that is never replaced may finish there, up to the node's deadline.
     """
-    view, task = whatif.view, slot.live
+    view, task = state.view, slot.live
     if task is None or not is_leaving(view, task):
         return False
     by_ms = goes_by_ms(view, task)
     is_once = view.spec_of(task).task.restart.condition is RestartCondition.NONE
-    if not is_once or (by_ms is not None and by_ms <= whatif.now_ms):
-        whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    if not is_once or (by_ms is not None and by_ms <= state.now_ms):
+        state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
         return True
     if by_ms is not None:
-        whatif.look_again(task.service_id, by_ms)
+        state.look_again(task.service_id, by_ms)
     return False
 
 
-def _stop(whatif: PassState, slots: Sequence[Slot]) -> None:
+def _stop(state: PassState, slots: Sequence[Slot]) -> None:
     for slot in slots:
         for task in slot.tasks:
             if task.is_live:
-                whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+                state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
 
 
 # --- the run ------------------------------------------------------------------------------------
 
 
-def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
+def _judged(state: PassState, service: Service, run: Run, tally: Tally) -> Run:
     """Return the run's state as its slots show it.
 
     If the run has a deadline, the pass is repeated then.
     """
     if run.phase is RunPhase.FAILED:
         return run
-    reachable = tally.all_open - sum(_is_out_of_reach(whatif.view, slot) for slot in tally.open)
+    reachable = tally.all_open - sum(_is_out_of_reach(state.view, slot) for slot in tally.open)
     ended = tally.all_complete + tally.all_failed
     counted = evolve(run, completed=tally.all_complete, failed=tally.all_failed)
     if run.phase is RunPhase.COMPLETE:
@@ -233,8 +233,8 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
         goes_on = evolve(counted, phase=RunPhase.RUNNING, reason=RunReason.NONE, message="")
         return goes_on if reachable else counted
     if not reachable and (ended or not service.spec.mode.is_global):
-        return _over(whatif.view, service, counted, tally)
-    held = _never_begins(whatif.view, service, run, tally)
+        return _over(state.view, service, counted, tally)
+    held = _never_begins(state.view, service, run, tally)
     if held is not None:
         failed = evolve(counted, phase=RunPhase.FAILED, reason=RunReason.DEPENDENCY)
         return evolve(failed, message=f"it {held.message}")
@@ -242,8 +242,8 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
     if deadline_s is None:
         return counted
     deadline_ms = run.started_at_ms + round(deadline_s * 1_000)
-    if deadline_ms > whatif.now_ms:
-        whatif.look_again(service.id, deadline_ms)
+    if deadline_ms > state.now_ms:
+        state.look_again(service.id, deadline_ms)
         return counted
     message = (
         f"not complete after {deadline_s:g} s, its deadline: "
@@ -252,17 +252,17 @@ def _judged(whatif: PassState, service: Service, run: Run, tally: Tally) -> Run:
     return evolve(counted, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message)
 
 
-def _watch_backup(whatif: PassState, service: Service, run: Run) -> None:
+def _watch_backup(state: PassState, service: Service, run: Run) -> None:
     """Fail a backup at its deadline. `features.volume_backups.leader` records each other end."""
     deadline_s = service.spec.active_deadline_s
     if run.phase.is_over or deadline_s is None:
         return
     deadline_ms = run.started_at_ms + round(deadline_s * 1_000)
-    if deadline_ms > whatif.now_ms:
-        whatif.look_again(service.id, deadline_ms)
+    if deadline_ms > state.now_ms:
+        state.look_again(service.id, deadline_ms)
         return
     message = f"the backup was not complete after {deadline_s:g} s, its `timeout`"
-    _write(whatif, evolve(run, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message))
+    _write(state, evolve(run, phase=RunPhase.FAILED, reason=RunReason.DEADLINE, message=message))
 
 
 def _never_begins(view: View, service: Service, run: Run, tally: Tally) -> Unmet | None:
@@ -296,8 +296,8 @@ def _over(view: View, service: Service, run: Run, tally: Tally) -> Run:
     return evolve(run, phase=RunPhase.FAILED, reason=RunReason.TASKS_FAILED, message=message)
 
 
-def _write(whatif: PassState, run: Run) -> None:
-    whatif.do(
+def _write(state: PassState, run: Run) -> None:
+    state.do(
         SetRun(
             service_id=run.service_id,
             edition=run.edition,

@@ -94,7 +94,7 @@ def is_overdue(view: View, task: Task, now_ms: int) -> bool:
 
 
 def moves(
-    whatif: PassState, service: Service, slots: Sequence[Slot], policy: UpdatePolicy, under_way: int
+    state: PassState, service: Service, slots: Sequence[Slot], policy: UpdatePolicy, under_way: int
 ) -> list[Move]:
     """Return the slots whose tasks must leave now.
 
@@ -104,19 +104,19 @@ def moves(
     patient: list[tuple[Slot, Task]] = []
     for slot in slots:
         task = slot.live
-        if task is None or not is_leaving(whatif.view, task) or slot.number == 0:
+        if task is None or not is_leaving(state.view, task) or slot.number == 0:
             continue
         if task.network_task is not None:
             continue  # it moves with its anchor
-        by_ms = goes_by_ms(whatif.view, task)
-        if by_ms is not None and by_ms <= whatif.now_ms:
+        by_ms = goes_by_ms(state.view, task)
+        if by_ms is not None and by_ms <= state.now_ms:
             found.append(Move(slot=slot, start_first=False))
             continue
         if by_ms is not None:
-            whatif.look_again(service.id, by_ms)
+            state.look_again(service.id, by_ms)
         patient.append((slot, task))
     patient.sort(key=lambda pair: (pair[1].is_healthy, pair[0].number))
-    limits = _MoveLimits(whatif, service, policy, under_way)
+    limits = _MoveLimits(state, service, policy, under_way)
     for slot, task in patient:
         move = limits.move(slot, task)
         if move is not None:
@@ -129,11 +129,11 @@ class _MoveLimits:
     starts."""
 
     def __init__(
-        self, whatif: PassState, service: Service, policy: UpdatePolicy, under_way: int
+        self, state: PassState, service: Service, policy: UpdatePolicy, under_way: int
     ) -> None:
-        self._whatif = whatif
+        self._state = state
         self._service, self._name = service, service.spec.name
-        budget = budget_of(whatif.view, service)
+        budget = budget_of(state.view, service)
         self._stops_first = policy.order is UpdateOrder.STOP_FIRST and budget >= 1
         most: float = policy.parallelism or service.spec.replicas
         self._left_beside = most - under_way
@@ -148,35 +148,35 @@ class _MoveLimits:
 
         A slot that has two live tasks does not get a third one.
         """
-        if self._left < 1 or slot.surplus or obstacle(self._whatif.view, slot):
+        if self._left < 1 or slot.surplus or obstacle(self._state.view, slot):
             return None
-        is_misfit = is_misplaced(self._whatif.view, task)
-        is_alone = runs_alone(self._service, self._whatif.view.spec_of(task).task)
+        is_misfit = is_misplaced(self._state.view, task)
+        is_alone = runs_alone(self._service, self._state.view.spec_of(task).task)
         is_unasked = task.leaves and not is_misfit
         start_first = task.is_healthy and not is_alone and (is_unasked or not self._stops_first)
         if start_first and self._left_beside < 1:
             return None  # checked first: the search for a node depends on what this pass has placed
-        if is_misfit or _is_drained(self._whatif.view, task):
+        if is_misfit or _is_drained(self._state.view, task):
             if self._nowhere(task.revision):
                 return None
-        elif not is_better_elsewhere(self._whatif, self._service, task):
-            self._whatif.do(MoveTasks(task_ids=(task.id,), leaves=False))
+        elif not is_better_elsewhere(self._state, self._service, task):
+            self._state.do(MoveTasks(task_ids=(task.id,), leaves=False))
             return None
         if is_alone and task.is_healthy and not self._stops_first:
             return None
-        if not self._whatif.may_replace(task):
+        if not self._state.may_replace(task):
             return None
         self._left -= 1
         self._left_beside -= start_first
-        self._whatif.replaced.add(task.id)
+        self._state.replaced.add(task.id)
         return Move(slot=slot, start_first=start_first)
 
     def _nowhere(self, revision: int) -> str:
         """Return why no other node takes a task of this revision; empty if one does."""
         if revision not in self._obstacles:
-            view, service_id = self._whatif.view, self._whatif.view.service_ids[self._name]
+            view, service_id = self._state.view, self._state.view.service_ids[self._name]
             spec = view.revisions[service_id][revision].task
-            self._obstacles[revision] = why_nowhere(self._whatif, spec, self._name)
+            self._obstacles[revision] = why_nowhere(self._state, spec, self._name)
         return self._obstacles[revision]
 
 
@@ -213,51 +213,51 @@ def runs_alone(service: Service, spec: TaskSpec) -> bool:
     return spec.stop_after_s is not None and service.spec.update.order is UpdateOrder.STOP_FIRST
 
 
-def is_better_elsewhere(whatif: PassState, service: Service, task: Task) -> bool:
+def is_better_elsewhere(state: PassState, service: Service, task: Task) -> bool:
     """Return whether another node would take a successor and spread the service more evenly.
 
     Label values are compared first. Among nodes with the same values, the better one has fewer of
     the service's tasks.
     """
-    here = whatif.view.nodes.get(task.node_id) if task.node_id is not None else None
+    here = state.view.nodes.get(task.node_id) if task.node_id is not None else None
     if here is None:
         return False
-    spec, name = whatif.view.spec_of(task).task, service.spec.name
+    spec, name = state.view.spec_of(task).task, service.spec.name
     suited, checks = suits(spec), filters_by_load(spec)
-    is_further, skew = _further_than(whatif, service, here), skew_of(whatif, spec, name)
+    is_further, skew = _further_than(state, service, here), skew_of(state, spec, name)
     return any(
         is_further(node)
         and (suited is None or suited(node))
         and (skew is None or skew.against(node) is None)
-        and first_refusal(checks, node, spec, whatif.load_of(node.id), name) is None
-        for node in whatif.candidates(spec)
+        and first_refusal(checks, node, spec, state.load_of(node.id), name) is None
+        for node in state.candidates(spec)
     )
 
 
-def shunned_by(whatif: PassState, service: Service) -> frozenset[NodeId]:
+def shunned_by(state: PassState, service: Service) -> frozenset[NodeId]:
     """Return the nodes where the service failed recently; the scheduler takes them last."""
-    view = whatif.view
+    view = state.view
     tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ()))
-    return shunned(tasks, service.revision, whatif.now_ms)
+    return shunned(tasks, service.revision, state.now_ms)
 
 
-def _further_than(whatif: PassState, service: Service, here: Node) -> Callable[[Node], bool]:
+def _further_than(state: PassState, service: Service, here: Node) -> Callable[[Node], bool]:
     """Return a function that tells whether a node spreads the service better than `here`."""
     name = service.spec.name
     values = [value_of(label) for label in service.spec.task.placement.spread_over]
     counts: Counter[tuple[str, ...]] = Counter()
-    for node in whatif.view.nodes.values() if values else ():
-        live, path = whatif.load_of(node.id).live_of(name), _path(values, node)
+    for node in state.view.nodes.values() if values else ():
+        live, path = state.load_of(node.id).live_of(name), _path(values, node)
         for depth in range(1, len(path) + 1):
             counts[path[:depth]] += live
-    own, own_live = _path(values, here), whatif.load_of(here.id).live_of(name)
+    own, own_live = _path(values, here), state.load_of(here.id).live_of(name)
 
     def is_further(node: Node) -> bool:
         path = _path(values, node)
         for depth in range(1, len(path) + 1):
             if path[:depth] != own[:depth]:
                 return counts[own[:depth]] - counts[path[:depth]] > 1
-        return whatif.load_of(node.id).live_of(name) < own_live
+        return state.load_of(node.id).live_of(name) < own_live
 
     return is_further
 

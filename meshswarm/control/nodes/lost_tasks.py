@@ -27,33 +27,33 @@ CLOCKS_APART = 100
 
 
 def give_up_tasks(
-    whatif: PassState,
+    state: PassState,
     dirty: frozenset[Key] | None,
     silent_ms: Mapping[NodeId, int],
     liveness: Liveness,
     policy: LivenessPolicy,
 ) -> None:
     """Give up the tasks of dead nodes whose time has come, as far as the change concerns them."""
-    changed = None if dirty is None else dirty | whatif.changed
-    places = _Places(whatif)
-    nodes = _dead_nodes(whatif.view, changed)
+    changed = None if dirty is None else dirty | state.changed
+    places = _Places(state)
+    nodes = _dead_nodes(state.view, changed)
     for node in nodes:
-        for task in whatif.view.tasks_on(node.id):
-            if task.status.state.is_terminal or _stays(whatif.view, task):
+        for task in state.view.tasks_on(node.id):
+            if task.status.state.is_terminal or _stays(state.view, task):
                 continue
-            left_ms = _left_ms(whatif.view, node, task, silent_ms.get(node.id, 0), liveness, policy)
+            left_ms = _left_ms(state.view, node, task, silent_ms.get(node.id, 0), liveness, policy)
             if left_ms > 0:
-                whatif.wake(whatif.now_ms + left_ms)
-                whatif.revisit.add((Table.TASKS, task.id))
+                state.wake(state.now_ms + left_ms)
+                state.revisit.add((Table.TASKS, task.id))
                 continue
-            if whatif.room <= len(whatif.replaced) + 1:  # each successor takes a command too
-                whatif.wake(whatif.now_ms)
-                whatif.revisit |= {(Table.NODES, dead.id) for dead in nodes}
+            if state.room <= len(state.replaced) + 1:  # each successor takes a command too
+                state.wake(state.now_ms)
+                state.revisit |= {(Table.NODES, dead.id) for dead in nodes}
                 return
             must_go = places.must_go(task)
             if must_go or places.may_replace(task):
-                whatif.do(LoseTask(task_id=task.id, message=why_lost(task, node.name)))
-                whatif.replaced |= set() if must_go else {task.id}
+                state.do(LoseTask(task_id=task.id, message=why_lost(task, node.name)))
+                state.replaced |= set() if must_go else {task.id}
 
 
 def why_lost(task: Task, node_name: str) -> str:
@@ -62,33 +62,33 @@ def why_lost(task: Task, node_name: str) -> str:
     return f"node {node_name} is down{volumes}"
 
 
-def revisit_replaced(whatif: PassState) -> None:
+def revisit_replaced(state: PassState) -> None:
     """Let the next pass give up tasks on dead nodes that this pass has told to stop or has
     replaced.
 
     No agent will confirm these stops, so the next pass must come at once. The same holds if this
     pass has stopped a task for which others made way: tasks of dead nodes may fit in its place.
     """
-    view = whatif.view
+    view = state.view
     dead = {node.id for node in view.nodes.values() if node.state is NodeState.DOWN}
     found: list[TaskId] = []
-    for command in whatif.commands if dead else ():
+    for command in state.commands if dead else ():
         if isinstance(command, SetDesired):
-            before = whatif.before.tasks.get(command.task_id)
+            before = state.before.tasks.get(command.task_id)
             had_claim = before is not None and before.status.reason is Reason.WAITS_FOR_ROOM
             found += [command.task_id] if had_claim else []
             rows = [view.tasks[command.task_id]] if command.task_id in view.tasks else []
         elif isinstance(command, CreateTask | AssignTask):
             task = view.tasks[command.task_id]
-            rows = whatif.slots_of(task.service_id).rows_of((task.slot,))
+            rows = state.slots_of(task.service_id).rows_of((task.slot,))
         else:
             continue
         found += [
             row.id for row in rows if row.node_id in dead and not row.status.state.is_terminal
         ]
     if found:
-        whatif.wake(whatif.now_ms)
-        whatif.revisit |= {(Table.TASKS, task_id) for task_id in found}
+        state.wake(state.now_ms)
+        state.revisit |= {(Table.TASKS, task_id) for task_id in found}
 
 
 def _stays(view: View, task: Task) -> bool:
@@ -130,20 +130,20 @@ class _Places:
     It asks the scheduler once for all tasks of a revision.
     """
 
-    def __init__(self, whatif: PassState) -> None:
-        self._whatif = whatif
+    def __init__(self, state: PassState) -> None:
+        self._state = state
         self._reachable: dict[ServiceId, frozenset[int]] = {}
         self._refusals: dict[tuple[ServiceId, int], str] = {}
-        services = whatif.view.services.values()
+        services = state.view.services.values()
         self._least = min((service.spec.priority for service in services), default=0)
 
     def must_go(self, task: Task) -> bool:
         """Return whether to give up the task even if nothing replaces it."""
-        service = self._whatif.view.services.get(task.service_id)
+        service = self._state.view.services.get(task.service_id)
         if service is None or not task.is_live or service.spec.mode.is_job:
             return True
         if task.network_task is not None:
-            return is_cut_off(self._whatif.view, task)
+            return is_cut_off(self._state.view, task)
         if service.spec.mode.is_global != (task.slot == 0) or self._is_outdated(service, task):
             return True
         return task.slot in self._reachable_slots(service.id)
@@ -151,30 +151,30 @@ class _Places:
     def may_replace(self, task: Task) -> bool:
         """Return whether a successor on another node may replace the task. That never holds for a
         global service, whose slots are the nodes."""
-        service = self._whatif.view.services[task.service_id]
-        spec = self._whatif.view.spec_of(task).task
+        service = self._state.view.services[task.service_id]
+        spec = self._state.view.spec_of(task).task
         is_once = spec.restart.condition is RestartCondition.NONE
         if task.network_task is not None:
             return False  # it moves only with its anchor
-        if task.slot == 0 or is_once or not self._whatif.may_replace(task):
+        if task.slot == 0 or is_once or not self._state.may_replace(task):
             return False
         if service.spec.priority > self._least:
             return True  # other tasks may make way
         key = service.id, task.revision
         if key not in self._refusals:
-            self._refusals[key] = why_nowhere(self._whatif, spec, task.service_name)
+            self._refusals[key] = why_nowhere(self._state, spec, task.service_name)
         return not self._refusals[key]
 
     def _is_outdated(self, service: Service, task: Task) -> bool:
         """Return whether a rollout replaces the task. The rollout must not wait for a dead node."""
-        rollout = self._whatif.view.rollouts.get(service.id)
+        rollout = self._state.view.rollouts.get(service.id)
         is_paused = rollout is not None and rollout.phase.is_paused
         return task.revision != service.revision and not is_paused
 
     def _reachable_slots(self, service_id: ServiceId) -> frozenset[int]:
         """Return the numbered slots that have a live task on a node that is not down."""
         if service_id not in self._reachable:
-            view = self._whatif.view
+            view = self._state.view
             rows = (view.tasks[task_id] for task_id in view.tasks_by_service[service_id])
             self._reachable[service_id] = frozenset(
                 row.slot

@@ -15,17 +15,17 @@ from meshswarm.store.commands import MoveTasks
 from meshswarm.store.view import Key, Table, View
 
 
-def move_misfits(whatif: PassState, changed: frozenset[Key] | None) -> None:
+def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
     """Mark the misplaced tasks on the changed nodes (None: on all) for replacement elsewhere."""
-    view = whatif.view
+    view = state.view
     nodes = (
         view.nodes if changed is None else (key for table, key in changed if table is Table.NODES)
     )
     ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
     rows = (view.tasks[task_id] for task_id in ids)
     if found := _misfits(view, rows):
-        whatif.do(MoveTasks(task_ids=tuple(sorted(found))))
-    _follow_company(whatif, changed)
+        state.do(MoveTasks(task_ids=tuple(sorted(found))))
+    _follow_company(state, changed)
 
 
 def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
@@ -42,12 +42,12 @@ def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
     return found
 
 
-def _follow_company(whatif: PassState, changed: frozenset[Key] | None) -> None:
+def _follow_company(state: PassState, changed: frozenset[Key] | None) -> None:
     """Mark tasks for replacement if a service that they need beside them now runs elsewhere.
 
     `changed` names the tasks that may have moved (None: all).
     """
-    view = whatif.view
+    view = state.view
     keys = (
         view.tasks if changed is None else (key for table, key in changed if table is Table.TASKS)
     )
@@ -57,11 +57,11 @@ def _follow_company(whatif: PassState, changed: frozenset[Key] | None) -> None:
     for service_id in sorted(view.services):
         service = view.services[service_id]
         for name in needed_by(view, service):
-            for task in alone(whatif.view, service, name) if name in moved else ():
+            for task in alone(state.view, service, name) if name in moved else ():
                 # One at a time, since a task that is to leave is no company for others.
-                now = whatif.view.tasks[task.id]
-                if _may_leave(whatif.view, now) and is_left_behind(whatif.view, now):
-                    whatif.do(MoveTasks(task_ids=(task.id,)))
+                now = state.view.tasks[task.id]
+                if _may_leave(state.view, now) and is_left_behind(state.view, now):
+                    state.do(MoveTasks(task_ids=(task.id,)))
 
 
 def _may_leave(view: View, task: Task) -> bool:

@@ -27,31 +27,31 @@ class Judged:
     """How long each node that is down has been silent."""
 
 
-def judge(whatif: PassState, liveness: Liveness, policy: LivenessPolicy) -> Judged:
+def judge(state: PassState, liveness: Liveness, policy: LivenessPolicy) -> Judged:
     """Update the state of every node."""
-    now_ms = whatif.now_ms
-    nodes = whatif.view.sorted_nodes()
+    now_ms = state.now_ms
+    nodes = state.view.sorted_nodes()
     silences = [silence_of(node, liveness, policy, now_ms) for node in nodes]
     storm = storm_of(silences, policy, now_ms)
     if storm is not None and storm.next_at_ms is not None:
-        whatif.wake(storm.next_at_ms)
+        state.wake(storm.next_at_ms)
     patient_until_ms = latest_return_ms(silences, now_ms) + policy.down_ms
     is_patient = now_ms < patient_until_ms
     found: dict[NodeId, int] = {}
     for silence in silences:
         node = silence.node
         if silence.is_over and _is_calm(node, now_ms):
-            whatif.wake(now_ms + policy.suspect_ms - silence.ms)
+            state.wake(now_ms + policy.suspect_ms - silence.ms)
             continue
         found[node.id] = silence.ms
         if storm is None and is_patient and is_held(node) and not silence.is_over:
-            whatif.wake(patient_until_ms)  # others have just returned, and this one may follow
+            state.wake(patient_until_ms)  # others have just returned, and this one may follow
             continue
         verdict = _verdict(silence, storm, policy, now_ms)
         if verdict is not None:
-            whatif.do(verdict)
-        _wake(whatif, whatif.view.nodes[node.id], silence, policy)
-    rows = whatif.view.nodes
+            state.do(verdict)
+        _wake(state, state.view.nodes[node.id], silence, policy)
+    rows = state.view.nodes
     return Judged(
         suspects=tuple(n for n in found if rows[n].state is NodeState.SUSPECT),
         silent_ms={n: ms for n, ms in found.items() if rows[n].state is NodeState.DOWN},
@@ -183,13 +183,13 @@ def _distrust(node: Node, policy: LivenessPolicy, now_ms: int) -> tuple[int, int
     return min(policy.flap_max_ms, policy.flap_first_ms << downs - policy.flap_downs), downs
 
 
-def _wake(whatif: PassState, node: Node, silence: Silence, policy: LivenessPolicy) -> None:
+def _wake(state: PassState, node: Node, silence: Silence, policy: LivenessPolicy) -> None:
     """Repeat the pass when time alone would change the node's state."""
-    if node.state is NodeState.UNSTABLE and node.trusted_at_ms > whatif.now_ms:
-        whatif.wake(node.trusted_at_ms)
+    if node.state is NodeState.UNSTABLE and node.trusted_at_ms > state.now_ms:
+        state.wake(node.trusted_at_ms)
     if node.state is NodeState.DOWN:
         return
     for limit_ms in (policy.suspect_ms, silence.borne_ms):
         if silence.ms < limit_ms:
-            whatif.wake(whatif.now_ms + limit_ms - silence.ms)
+            state.wake(state.now_ms + limit_ms - silence.ms)
             return

@@ -38,20 +38,20 @@ MAX_QUOTED = 200
 
 
 def carry_on(
-    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+    state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
 ) -> None:
     """Update the service's rollout, and end it, pause it or roll back as its policy says.
 
     `slots` are all slots of the service except those in `counted`.
     """
-    rollout = whatif.view.rollouts.get(service.id)
+    rollout = state.view.rollouts.get(service.id)
     if rollout is None or not rollout.phase.is_active:
         return
-    policy = policy_of(whatif.view, service)
+    policy = policy_of(state.view, service)
     failures = {
         key_of(slot): why
         for slot in slots
-        if (why := _failure(whatif, service, rollout, slot)) is not None
+        if (why := _failure(state, service, rollout, slot)) is not None
     }
     keys = {key_of(slot) for slot in slots}
     count = len(slots) if service.spec.mode.is_global else service.spec.replicas
@@ -60,45 +60,43 @@ def carry_on(
     if len(failed) > policy.max_failure_ratio * count:
         message = _too_many(service, policy, after.failed, failures, count)
         if policy.failure_action is not FailureAction.CONTINUE:
-            _give_up(whatif, after, policy, RolloutReason.TASKS_FAILED, message)
+            _give_up(state, after, policy, RolloutReason.TASKS_FAILED, message)
             return
     if after != rollout:
         # A tolerated failure counts as progress: the next slots get a deadline of their own.
-        after = evolve(after, progressed_at_ms=whatif.now_ms)
-        _write(whatif, after)
-    _take_back(whatif, service, rollout, slots)
-    standing = standing_of(whatif, service, slots, counted)
-    after = _counted(whatif, after, policy, standing)
-    if _is_whole(whatif, service, count, after, standing):
+        after = evolve(after, progressed_at_ms=state.now_ms)
+        _write(state, after)
+    _take_back(state, service, rollout, slots)
+    standing = standing_of(state, service, slots, counted)
+    after = _counted(state, after, policy, standing)
+    if _is_whole(state, service, count, after, standing):
         after = _completed(after, count)
     elif after.slots_left == 0 and standing.outdated and not standing.busy:
         after = _after_step(after, standing.all_outdated, count)
     else:
-        held_ms = held_since_ms(whatif.view, service, whatif.now_ms)
+        held_ms = held_since_ms(state.view, service, state.now_ms)
         deadline_ms = max(after.progressed_at_ms, after.not_before_ms, held_ms)
         deadline_ms += round(policy.progress_deadline_s * 1_000)
-        if deadline_ms <= whatif.now_ms:
-            message = _stuck(whatif, service, policy, standing)
-            _give_up(whatif, after, policy, RolloutReason.NO_PROGRESS, message)
+        if deadline_ms <= state.now_ms:
+            message = _stuck(state, service, policy, standing)
+            _give_up(state, after, policy, RolloutReason.NO_PROGRESS, message)
             return
-        whatif.look_again(service.id, deadline_ms)
-    if after != whatif.view.rollouts[service.id]:
-        _write(whatif, after)
+        state.look_again(service.id, deadline_ms)
+    if after != state.view.rollouts[service.id]:
+        _write(state, after)
 
 
-def spend_turns(whatif: PassState, service: Service, turns: int) -> None:
+def spend_turns(state: PassState, service: Service, turns: int) -> None:
     """Count these slots as renewed. A step-by-step rollout pauses after a number of them."""
-    rollout = whatif.view.rollouts.get(service.id)
+    rollout = state.view.rollouts.get(service.id)
     if turns and rollout is not None and rollout.slots_left is not None:
-        _write(whatif, evolve(rollout, slots_left=max(0, rollout.slots_left - turns)))
+        _write(state, evolve(rollout, slots_left=max(0, rollout.slots_left - turns)))
 
 
 # --- failures ---------------------------------------------------------------------------------
 
 
-def _take_back(
-    whatif: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]
-) -> None:
+def _take_back(state: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]) -> None:
     """Stop new tasks that did not get healthy in time beside old tasks that are healthy.
 
     The old tasks stay, and other slots have their turn. These slots are tried again after all
@@ -108,30 +106,30 @@ def _take_back(
         task = slot.live
         if task is None or not any(one.is_healthy for one in slot.surplus):
             continue
-        if not is_out_of_reach(whatif, service, slot) and _is_late(whatif, service, rollout, slot):
-            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+        if not is_out_of_reach(state, service, slot) and _is_late(state, service, rollout, slot):
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
 
 
-def _failure(whatif: PassState, service: Service, rollout: Rollout, slot: Slot) -> str | None:
+def _failure(state: PassState, service: Service, rollout: Rollout, slot: Slot) -> str | None:
     """Return how a task of this rollout failed in the slot since the phase began; None if none
     did."""
-    if is_out_of_reach(whatif, service, slot):
+    if is_out_of_reach(state, service, slot):
         return None
-    policy = policy_of(whatif.view, service)
+    policy = policy_of(state.view, service)
     for task in slot.tasks:
         if task.revision != service.revision or task.created_at_ms < rollout.since_ms:
             continue
-        if task.status.state.is_terminal and _has_failed(whatif, task, policy):
+        if task.status.state.is_terminal and _has_failed(state, task, policy):
             return task.status.message or task.status.reason.value or task.status.state.label
     live = slot.live
-    if live is None or not _is_late(whatif, service, rollout, slot):
+    if live is None or not _is_late(state, service, rollout, slot):
         return None
     said = f": {live.status.message}" if live.status.message else ""
     waited = f"it is {live.status.state.label} and not healthy"
     return f"{waited} after {policy.healthy_deadline_s:g} s{said}"
 
 
-def _is_late(whatif: PassState, service: Service, rollout: Rollout, slot: Slot) -> bool:
+def _is_late(state: PassState, service: Service, rollout: Rollout, slot: Slot) -> bool:
     """Return whether the slot's new task should be healthy by now and is not.
 
     If its deadline is still to come, the pass is repeated then.
@@ -139,15 +137,15 @@ def _is_late(whatif: PassState, service: Service, rollout: Rollout, slot: Slot) 
     live = slot.live
     if live is None or live.revision != service.revision or live.is_healthy:
         return False
-    policy = policy_of(whatif.view, service)
-    deadline_ms = _healthy_by_ms(whatif, rollout, slot, live, policy)
-    if deadline_ms > whatif.now_ms:
-        whatif.look_again(service.id, deadline_ms)
+    policy = policy_of(state.view, service)
+    deadline_ms = _healthy_by_ms(state, rollout, slot, live, policy)
+    if deadline_ms > state.now_ms:
+        state.look_again(service.id, deadline_ms)
         return False
     return True
 
 
-def _has_failed(whatif: PassState, task: Task, policy: UpdatePolicy) -> bool:
+def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
     """Return whether the end of this task counts as a failure of its revision.
 
     It does not if somebody stopped the task, if it was lost with its node or completed as its
@@ -159,7 +157,7 @@ def _has_failed(whatif: PassState, task: Task, policy: UpdatePolicy) -> bool:
     if status.reason in STOPPED_OUTSIDE:
         return False
     if status.state is TaskState.COMPLETE:
-        condition = whatif.view.spec_of(task).task.restart.condition
+        condition = state.view.spec_of(task).task.restart.condition
         if condition is not RestartCondition.ANY:
             return False
     never_well = status.health in (Health.STARTING, Health.UNHEALTHY)
@@ -169,11 +167,11 @@ def _has_failed(whatif: PassState, task: Task, policy: UpdatePolicy) -> bool:
 
 
 def _healthy_by_ms(
-    whatif: PassState, rollout: Rollout, slot: Slot, task: Task, policy: UpdatePolicy
+    state: PassState, rollout: Rollout, slot: Slot, task: Task, policy: UpdatePolicy
 ) -> int:
     """Return the task's deadline for being healthy. Time spent waiting for its predecessor does not
     count."""
-    specs = [whatif.view.spec_of(one).task for one in slot.tasks if one is not task]
+    specs = [state.view.spec_of(one).task for one in slot.tasks if one is not task]
     grace_s = max((spec.stop_grace_period_s for spec in specs), default=0.0)
     began = max(task.created_at_ms, task.not_before_ms, rollout.since_ms)
     return began + round((grace_s + policy.healthy_deadline_s) * 1_000)
@@ -189,12 +187,12 @@ def _too_many(
     """Return why the rollout has failed, with the first failure."""
     bearable = int(policy.max_failure_ratio * slots)
     found = next(((key, failures[key]) for key in failed if key in failures), None)
-    told = f": {service.spec.name}.{found[0]}: {found[1][:MAX_QUOTED]}" if found else ""
-    return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{told}"
+    example = f": {service.spec.name}.{found[0]}: {found[1][:MAX_QUOTED]}" if found else ""
+    return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{example}"
 
 
 def _give_up(
-    whatif: PassState, rollout: Rollout, policy: UpdatePolicy, reason: RolloutReason, message: str
+    state: PassState, rollout: Rollout, policy: UpdatePolicy, reason: RolloutReason, message: str
 ) -> None:
     """Roll back if the policy says so and an earlier revision was stable; else pause for a user."""
     goes_back = (
@@ -204,7 +202,7 @@ def _give_up(
     )
     if goes_back:
         message = f"revision {rollout.revision} was given up: {message}"
-        whatif.revert(
+        state.revert(
             RevertService(
                 service_id=rollout.service_id,
                 edition=rollout.edition,
@@ -217,14 +215,14 @@ def _give_up(
     if rollout.phase.goes_back:
         phase = RolloutPhase.ROLLBACK_PAUSED
         message = f"the rollback failed: {message}"
-    _write(whatif, evolve(rollout, phase=phase, reason=reason, message=message))
+    _write(state, evolve(rollout, phase=phase, reason=reason, message=message))
 
 
 # --- progress ---------------------------------------------------------------------------------
 
 
 def _counted(
-    whatif: PassState, rollout: Rollout, policy: UpdatePolicy, standing: Standing
+    state: PassState, rollout: Rollout, policy: UpdatePolicy, standing: Standing
 ) -> Rollout:
     """Return the rollout with the number of slots that are well.
 
@@ -233,12 +231,12 @@ def _counted(
     well = standing.all_well
     if well <= rollout.well:
         return evolve(rollout, well=well)
-    not_before_ms = whatif.now_ms + round(policy.delay_s * 1_000) if policy.delay_s else 0
-    return evolve(rollout, well=well, progressed_at_ms=whatif.now_ms, not_before_ms=not_before_ms)
+    not_before_ms = state.now_ms + round(policy.delay_s * 1_000) if policy.delay_s else 0
+    return evolve(rollout, well=well, progressed_at_ms=state.now_ms, not_before_ms=not_before_ms)
 
 
 def _is_whole(
-    whatif: PassState,
+    state: PassState,
     service: Service,
     slots: int,
     rollout: Rollout,
@@ -248,30 +246,30 @@ def _is_whole(
 
     Failed slots and slots that nobody can reach are not waited for.
     """
-    ahead = [slot for slot in standing.outdated if not _is_on_dead_node(whatif, slot)]
+    ahead = [slot for slot in standing.outdated if not _is_on_dead_node(state, slot)]
     if any(key_of(slot) not in rollout.failed for slot in (*ahead, *standing.busy)):
         return False
     if slots and not standing.all_well and not rollout.failed:
         return False  # no slot has shown yet whether the revision works
-    monitor_ms = round(policy_of(whatif.view, service).monitor_s * 1_000)
+    monitor_ms = round(policy_of(state.view, service).monitor_s * 1_000)
     watched_until_ms = max(
         (
-            began_ms(slot.live, whatif.now_ms) + monitor_ms
+            began_ms(slot.live, state.now_ms) + monitor_ms
             for slot in standing.well
             if slot.live is not None and slot.live.created_at_ms >= rollout.started_at_ms
         ),
         default=0,
     )
-    if watched_until_ms > whatif.now_ms:
-        whatif.look_again(service.id, watched_until_ms)
+    if watched_until_ms > state.now_ms:
+        state.look_again(service.id, watched_until_ms)
         return False
     return True
 
 
-def _is_on_dead_node(whatif: PassState, slot: Slot) -> bool:
+def _is_on_dead_node(state: PassState, slot: Slot) -> bool:
     if slot.node_id is None:
         return False
-    return whatif.view.nodes[slot.node_id].state is not NodeState.READY
+    return state.view.nodes[slot.node_id].state is not NodeState.READY
 
 
 def _completed(rollout: Rollout, slots: int) -> Rollout:
@@ -295,7 +293,7 @@ def _after_step(rollout: Rollout, ahead: int, slots: int) -> Rollout:
     return evolve(rollout, phase=phase, reason=RolloutReason.STEP_DONE, message=message)
 
 
-def _stuck(whatif: PassState, service: Service, policy: UpdatePolicy, standing: Standing) -> str:
+def _stuck(state: PassState, service: Service, policy: UpdatePolicy, standing: Standing) -> str:
     """Return why the rollout makes no progress, as far as the slots show it."""
     what = f"no further slot became healthy for {policy.progress_deadline_s:g} s"
     for slot in standing.busy:
@@ -303,18 +301,18 @@ def _stuck(whatif: PassState, service: Service, policy: UpdatePolicy, standing: 
         if task is not None:
             said = task.status.message or f"it is {task.status.state.label}"
             return f"{what}: {service.spec.name}.{key_of(slot)}: {said[:MAX_QUOTED]}"
-    held = unmet(whatif.view, service, for_rollout=True)
+    held = unmet(state.view, service, for_rollout=True)
     if held is not None:
         return f"{what}: it {held.message[:MAX_QUOTED]}"
     for slot in standing.outdated:
-        against = obstacle(whatif, service, slot)
+        against = obstacle(state, service, slot)
         if against:
             return f"{what}: revision {service.revision} finds no node: {against[:MAX_QUOTED]}"
     return what
 
 
-def _write(whatif: PassState, rollout: Rollout) -> None:
-    whatif.do(
+def _write(state: PassState, rollout: Rollout) -> None:
+    state.do(
         SetRollout(
             service_id=rollout.service_id,
             edition=rollout.edition,

@@ -89,15 +89,15 @@ def key_of(slot: Slot) -> str:
 
 
 def standing_of(
-    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+    state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
 ) -> Standing:
     """Return how far the slots, and those in `counted`, are with the current revision.
 
     If time alone may change the result, the pass is repeated then.
     """
-    rollout = whatif.view.rollouts.get(service.id)
+    rollout = state.view.rollouts.get(service.id)
     failed = frozenset(rollout.failed if rollout else ())
-    is_first = policy_of(whatif.view, service).order is UpdateOrder.START_FIRST
+    is_first = policy_of(state.view, service).order is UpdateOrder.START_FIRST
     well: list[Slot] = []
     busy: list[Slot] = []
     outdated: list[Slot] = []
@@ -106,14 +106,14 @@ def standing_of(
             outdated.append(slot)
             if is_first and slot.live is not None and slot.stopping:
                 busy.append(slot)  # a new task that was stopped may still run beside the old one
-        elif slot.latest is None or (is_out_of_reach(whatif, service, slot) and not slot.surplus):
+        elif slot.latest is None or (is_out_of_reach(state, service, slot) and not slot.surplus):
             continue
-        elif is_well(whatif, service, slot):
+        elif is_well(state, service, slot):
             well.append(slot)
         elif key_of(slot) not in failed or slot.surplus:
             busy.append(slot)
-    at_once = policy_of(whatif.view, service).parallelism or whatif.room
-    following = counted.next_outdated(failed, min(at_once, whatif.room) + MAX_OBSTACLES + 1)
+    at_once = policy_of(state.view, service).parallelism or state.room
+    following = counted.next_outdated(failed, min(at_once, state.room) + MAX_OBSTACLES + 1)
     outdated += following
     outdated.sort(key=lambda slot: (key_of(slot) in failed, _least_missed(slot)))
     return Standing(
@@ -126,19 +126,19 @@ def standing_of(
 
 
 def next_turns(
-    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
+    state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
 ) -> list[Turn]:
     """Return the slots to renew now.
 
     If time alone may change the result, the pass is repeated then.
     """
-    found = _rollout_turns(whatif, service, slots, counted)
-    if not any(leaves(whatif.view, slot) for slot in slots):
+    found = _rollout_turns(state, service, slots, counted)
+    if not any(leaves(state.view, slot) for slot in slots):
         return found
     taken = {key_of(turn.slot) for turn in found}
-    under_way = len(found) + sum(_is_moving(whatif, slot) for slot in slots)
+    under_way = len(found) + sum(_is_moving(state, slot) for slot in slots)
     rest = [slot for slot in slots if key_of(slot) not in taken]
-    for move in moves(whatif, service, rest, policy_of(whatif.view, service), under_way):
+    for move in moves(state, service, rest, policy_of(state.view, service), under_way):
         task = move.slot.live
         assert task is not None, "only a live task can leave"
         turn = Turn(slot=move.slot, revision=task.revision, start_first=move.start_first)
@@ -147,44 +147,44 @@ def next_turns(
 
 
 def _rollout_turns(
-    whatif: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots
+    state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots
 ) -> list[Turn]:
     """Return the slots to renew now for the current revision."""
-    rollout = whatif.view.rollouts.get(service.id)
+    rollout = state.view.rollouts.get(service.id)
     if rollout is not None and rollout.phase.is_paused:
         return []
     if not (counted.outdated or any(is_outdated(slot, service) for slot in slots)):
         return []
-    if unmet(whatif.view, service, for_rollout=True) is not None:
+    if unmet(state.view, service, for_rollout=True) is not None:
         return []
-    standing = standing_of(whatif, service, slots, counted)
-    room = _room(whatif, service, rollout, standing)
+    standing = standing_of(state, service, slots, counted)
+    room = _room(state, service, rollout, standing)
     found: list[Turn] = []
     in_vain = 0
     for slot in standing.outdated:
         if len(found) >= room or in_vain >= MAX_OBSTACLES:
             break
         working = slot.live if slot.live is not None and slot.live.is_healthy else None
-        if working is not None and not whatif.may_replace(working):
+        if working is not None and not state.may_replace(working):
             continue
-        if obstacle(whatif, service, slot):
+        if obstacle(state, service, slot):
             in_vain += 1
             continue
         if working is not None:
-            whatif.replaced.add(working.id)
-        start_first = starts_first(whatif.view, service, slot)
+            state.replaced.add(working.id)
+        start_first = starts_first(state.view, service, slot)
         found.append(Turn(slot=slot, revision=service.revision, start_first=start_first))
     return found
 
 
-def _room(whatif: PassState, service: Service, rollout: Rollout | None, standing: Standing) -> int:
+def _room(state: PassState, service: Service, rollout: Rollout | None, standing: Standing) -> int:
     """Return how many slots the rollout may renew now."""
-    parallelism = policy_of(whatif.view, service).parallelism
+    parallelism = policy_of(state.view, service).parallelism
     room = parallelism - len(standing.busy) if parallelism else standing.all_outdated
     if rollout is None:
         return room
-    if room > 0 and rollout.not_before_ms > whatif.now_ms:
-        whatif.look_again(service.id, rollout.not_before_ms)
+    if room > 0 and rollout.not_before_ms > state.now_ms:
+        state.look_again(service.id, rollout.not_before_ms)
         return 0
     return room if rollout.slots_left is None else min(room, rollout.slots_left)
 
@@ -205,7 +205,7 @@ def starts_first(view: View, service: Service, slot: Slot) -> bool:
     return not shares_volume(old, new, service.spec.name, str(slot.number))
 
 
-def obstacle(whatif: PassState, service: Service, slot: Slot) -> str:
+def obstacle(state: PassState, service: Service, slot: Slot) -> str:
     """Return why the slot's new task would find no node; empty if nothing keeps the slot from its
     turn.
 
@@ -215,29 +215,29 @@ def obstacle(whatif: PassState, service: Service, slot: Slot) -> str:
     works = slot.live is not None and slot.live.is_healthy
     if not works and slot.node_id is None:
         return ""
-    beside = slot.live if starts_first(whatif.view, service, slot) else None
+    beside = slot.live if starts_first(state.view, service, slot) else None
     without = frozenset(task.id for task in slot.tasks if task is not beside)
     spec, name = service.spec.task, service.spec.name
     if spec.anchor_service is not None:
-        return place_beside(whatif, service, slot, spec, without).against
-    without |= frozenset(tasks_beside(whatif.view, name, slot.number))
-    home = home_of(whatif, service, slot.number, spec)
-    return why_nowhere(whatif, spec, name, without, only=slot.node_id, home=home)
+        return place_beside(state, service, slot, spec, without).against
+    without |= frozenset(tasks_beside(state.view, name, slot.number))
+    home = home_of(state, service, slot.number, spec)
+    return why_nowhere(state, spec, name, without, only=slot.node_id, home=home)
 
 
-def is_out_of_reach(whatif: PassState, service: Service, slot: Slot) -> bool:
+def is_out_of_reach(state: PassState, service: Service, slot: Slot) -> bool:
     """Return whether the slot's state says nothing about the current revision.
 
     That is so if its node is down, or, in a global service, not ready. It is also so if no node
     takes its task, unless a rollout has stopped an older task that had a node.
     """
     if slot.node_id is not None:
-        return whatif.view.nodes[slot.node_id].state is not NodeState.READY
+        return state.view.nodes[slot.node_id].state is not NodeState.READY
     task = slot.live
     if task is None:
         return False
     if task.node_id is not None:
-        node = whatif.view.nodes.get(task.node_id)
+        node = state.view.nodes.get(task.node_id)
         return node is not None and node.state is NodeState.DOWN
     return not any(
         one.revision != service.revision
@@ -247,7 +247,7 @@ def is_out_of_reach(whatif: PassState, service: Service, slot: Slot) -> bool:
     )
 
 
-def is_well(whatif: PassState, service: Service, slot: Slot) -> bool:
+def is_well(state: PassState, service: Service, slot: Slot) -> bool:
     """Return whether the slot's only task has been healthy for long enough, or has completed for
     good."""
     task = slot.live
@@ -255,22 +255,22 @@ def is_well(whatif: PassState, service: Service, slot: Slot) -> bool:
         latest, policy = slot.latest, service.spec.task.restart
         is_over = stays_down(slot, policy, service.revision) is not None
         return latest is not None and is_over and latest.status.state is TaskState.COMPLETE
-    if not has_proved_itself(whatif, service, task):
+    if not has_proved_itself(state, service, task):
         return False
-    order = policy_of(whatif.view, service).order
+    order = policy_of(state.view, service).order
     return order is UpdateOrder.STOP_FIRST or not (slot.stopping or slot.surplus)
 
 
-def has_proved_itself(whatif: PassState, service: Service, task: Task) -> bool:
+def has_proved_itself(state: PassState, service: Service, task: Task) -> bool:
     """Return whether the task has been running and healthy for long enough.
 
     If not yet, the pass is repeated then.
     """
-    at_ms = settles_at_ms(task, policy_of(whatif.view, service), whatif.now_ms)
+    at_ms = settles_at_ms(task, policy_of(state.view, service), state.now_ms)
     if at_ms is None:
         return False
-    if at_ms > whatif.now_ms:
-        whatif.look_again(service.id, at_ms)
+    if at_ms > state.now_ms:
+        state.look_again(service.id, at_ms)
         return False
     return True
 
@@ -288,14 +288,14 @@ def settles_at_ms(task: Task, policy: UpdatePolicy, now_ms: int) -> int | None:
     return began_ms(task, now_ms) + (least_ms << min(task.attempt, MAX_DOUBLINGS))
 
 
-def is_settled(whatif: PassState, task: Task) -> bool:
+def is_settled(state: PassState, task: Task) -> bool:
     """Return whether the task has been healthy for long enough, and its rollout no longer watches
     it."""
-    policy = policy_of(whatif.view, whatif.view.services[task.service_id])
-    at_ms = settles_at_ms(task, policy, whatif.now_ms)
+    policy = policy_of(state.view, state.view.services[task.service_id])
+    at_ms = settles_at_ms(task, policy, state.now_ms)
     began = max(task.status.since_ms, task.created_at_ms)
     watched_until_ms = began + round(1_000 * policy.monitor_s)
-    return at_ms is not None and max(at_ms, watched_until_ms) <= whatif.now_ms
+    return at_ms is not None and max(at_ms, watched_until_ms) <= state.now_ms
 
 
 def began_ms(task: Task, now_ms: int) -> int:
@@ -307,7 +307,7 @@ def began_ms(task: Task, now_ms: int) -> int:
     return since_ms if task.created_at_ms <= since_ms <= now_ms else task.created_at_ms
 
 
-def _is_moving(whatif: PassState, slot: Slot) -> bool:
+def _is_moving(state: PassState, slot: Slot) -> bool:
     """Return whether the slot is on the way to a new node.
 
     That is: its task is starting there for the first time, or an older task beside it still has to
@@ -316,9 +316,9 @@ def _is_moving(whatif: PassState, slot: Slot) -> bool:
     task = slot.live
     if task is None or task.node_id is None:
         return False
-    if any(is_leaving(whatif.view, one) for one in slot.surplus):
+    if any(is_leaving(state.view, one) for one in slot.surplus):
         return True
-    if is_leaving(whatif.view, task):
+    if is_leaving(state.view, task):
         return False
     return not task.attempt and not task.is_healthy
 

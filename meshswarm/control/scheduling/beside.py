@@ -52,14 +52,14 @@ def next_beside(view: View, service: Service, slot: Slot) -> Beside | None:
 
 
 def place_beside(
-    whatif: PassState,
+    state: PassState,
     service: Service,
     slot: Slot,
     spec: TaskSpec,
     without: Collection[TaskId] = (),
 ) -> Beside:
     """Return where the slot's next task with this spec runs; ignore the tasks in `without`."""
-    view, name = whatif.view, service.spec.name
+    view, name = state.view, service.spec.name
     anchor = anchor_of(view, spec, slot.number, slot.node_id)
     if anchor is None or anchor.node_id is None:
         return _without_anchor(view, spec, slot)
@@ -68,7 +68,7 @@ def place_beside(
     load = load_of(view, node.id, without=without)
     found = refusal(node, spec, load, name)
     against = "" if found is None else f"it runs beside {anchor.name} on {node.name}, which {found}"
-    home = home_of(whatif, service, slot.number, spec)
+    home = home_of(state, service, slot.number, spec)
     if not against and home is not None and home.is_firm and node.id not in home.nodes:
         volumes = ", ".join(volume for volume, _ in home.places)
         against = (
@@ -98,13 +98,13 @@ def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:
     return Beside(against=f"it waits until {name}.{where}, {whose}, has a node")
 
 
-def end_cut_off(whatif: PassState, service_id: ServiceId) -> None:
+def end_cut_off(state: PassState, service_id: ServiceId) -> None:
     """Stop the service's tasks whose anchors have ended or are stopping.
 
     Their successors start beside the new anchors.
     """
-    view = whatif.view
+    view = state.view
     for task_id in sorted(view.tasks_by_service.get(service_id, ())):
-        task = whatif.view.tasks[task_id]
-        if task.is_live and is_cut_off(whatif.view, task):
-            whatif.do(SetDesired(task_id=task_id, desired=DesiredState.SHUTDOWN))
+        task = state.view.tasks[task_id]
+        if task.is_live and is_cut_off(state.view, task):
+            state.do(SetDesired(task_id=task_id, desired=DesiredState.SHUTDOWN))

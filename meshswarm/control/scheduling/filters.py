@@ -418,9 +418,9 @@ def addresses_of(node: Node) -> tuple[IPv4Address | IPv6Address, ...]:
 
 
 @lru_cache(maxsize=MAX_CONDITIONS)
-def _addresses(told: tuple[str, ...], mesh: str) -> tuple[IPv4Address | IPv6Address, ...]:
+def _addresses(reported: tuple[str, ...], mesh: str) -> tuple[IPv4Address | IPv6Address, ...]:
     found: dict[IPv4Address | IPv6Address, None] = {}
-    for text in (*told, mesh.rpartition(":")[0].strip("[]")):
+    for text in (*reported, mesh.rpartition(":")[0].strip("[]")):
         with suppress(ValueError):  # the mesh address may have a host name
             found[ip_address(text)] = None
     return tuple(address for address in found if not address.is_unspecified)

@@ -47,7 +47,7 @@ class Skew:
 
 
 def skew_of(
-    whatif: PassState, spec: TaskSpec, name: str, without: Collection[TaskId] = ()
+    state: PassState, spec: TaskSpec, name: str, without: Collection[TaskId] = ()
 ) -> Skew | None:
     """Return how the service's tasks are spread now, except for those in `without`; None without a
     limit."""
@@ -55,12 +55,12 @@ def skew_of(
     if not placement.max_skew or not placement.spread_over:
         return None
     label = placement.spread_over[0]
-    value, suited, view = value_of(label), suits(spec), whatif.view
-    nodes = [node for node in whatif.candidates(spec) if suited is None or suited(node)]
+    value, suited, view = value_of(label), suits(spec), state.view
+    nodes = [node for node in state.candidates(spec) if suited is None or suited(node)]
     tasks = Counter(dict.fromkeys((value(node) for node in nodes), 0))
     for node in view.nodes.values():
         if (here := value(node)) in tasks:
-            tasks[here] += whatif.load_of(node.id).live_of(name)
+            tasks[here] += state.load_of(node.id).live_of(name)
     for task_id in without:
         task = view.tasks[task_id]
         if task.is_live and task.node_id is not None and task.node_id in view.nodes:

@@ -41,7 +41,7 @@ class _Offer:
 
 
 def make_room(
-    whatif: PassState,
+    state: PassState,
     service: Service,
     spec: TaskSpec,
     waiting: Sequence[TaskId],
@@ -52,39 +52,39 @@ def make_room(
     `only` limits the search to these nodes. A global service has no waiting tasks: an id in
     `waiting` then stands for a slot.
     """
-    outranked = lesser(whatif.view, service.spec.priority)
+    outranked = lesser(state.view, service.spec.priority)
     # A follower's anchors never make way: it could not start without their network.
-    outranked -= {anchor.id for anchor in anchors_of(whatif.view, service)}
+    outranked -= {anchor.id for anchor in anchors_of(state.view, service)}
     if not outranked:
         return
-    whatif.promised.difference_update(waiting)
-    whatif.release(waiting)
-    preemption = _Preemption(whatif, service.spec.name, spec, outranked)
+    state.promised.difference_update(waiting)
+    state.release(waiting)
+    preemption = _Preemption(state, service.spec.name, spec, outranked)
     suited = suits(spec)
-    skew = skew_of(whatif, spec, service.spec.name) if only is None else None
+    skew = skew_of(state, spec, service.spec.name) if only is None else None
     nodes = [
         node
-        for node in whatif.candidates(spec)
+        for node in state.candidates(spec)
         if (only is None or node.id in only) and (suited is None or suited(node))
     ]
     offers = [offer for node in nodes if (offer := preemption.offer(node)) is not None]
     heapq.heapify(offers)
     for task_id in waiting:
         # An earlier offer may have used up a service's budget, so `_best` checks each offer again.
-        best = _best(whatif, preemption, offers, skew)
+        best = _best(state, preemption, offers, skew)
         if best is None:
             return
         preemption.take(best, task_id)
         if skew is not None:
-            skew.note(whatif.view.nodes[best.node_id])
-        whatif.promised.add(task_id)
-        further = preemption.offer(whatif.view.nodes[best.node_id])
+            skew.note(state.view.nodes[best.node_id])
+        state.promised.add(task_id)
+        further = preemption.offer(state.view.nodes[best.node_id])
         if further is not None:
             heapq.heappush(offers, further)
 
 
 def _best(
-    whatif: PassState, preemption: "_Preemption", offers: list[_Offer], skew: Skew | None
+    state: PassState, preemption: "_Preemption", offers: list[_Offer], skew: Skew | None
 ) -> _Offer | None:
     """Take the best offer off the heap, checked again; None if no offer is left.
 
@@ -92,14 +92,14 @@ def _best(
     """
     ahead: list[_Offer] = []
     try:
-        return _next_best(whatif, preemption, offers, skew, ahead)
+        return _next_best(state, preemption, offers, skew, ahead)
     finally:
         for offer in ahead:
             heapq.heappush(offers, offer)
 
 
 def _next_best(
-    whatif: PassState,
+    state: PassState,
     preemption: "_Preemption",
     offers: list[_Offer],
     skew: Skew | None,
@@ -108,10 +108,10 @@ def _next_best(
     """Return the best offer, and move those that `skew` forbids to `ahead`."""
     while offers:
         best = heapq.heappop(offers)
-        if skew is not None and skew.against(whatif.view.nodes[best.node_id]) is not None:
+        if skew is not None and skew.against(state.view.nodes[best.node_id]) is not None:
             ahead.append(best)
             continue
-        renewed = preemption.offer(whatif.view.nodes[best.node_id])
+        renewed = preemption.offer(state.view.nodes[best.node_id])
         if renewed is not None and renewed <= best:
             return renewed
         if renewed is not None:
@@ -129,9 +129,9 @@ class _Preemption:
     stopped."""
 
     def __init__(
-        self, whatif: PassState, name: str, spec: TaskSpec, lesser: Collection[ServiceId]
+        self, state: PassState, name: str, spec: TaskSpec, lesser: Collection[ServiceId]
     ) -> None:
-        self._whatif = whatif
+        self._state = state
         self._name, self._spec = name, spec
         self._lesser = lesser
         self._filters = filters_by_load(spec)
@@ -141,7 +141,7 @@ class _Preemption:
     def offer(self, node: Node) -> _Offer | None:
         """Return the fewest tasks that must stop on the node for one more task; None if that cannot
         help."""
-        tasks = self._whatif.view.tasks_on(node.id)
+        tasks = self._state.view.tasks_on(node.id)
         may_stop = self._may_stop(tasks)
         if not self._fits(node, tasks, may_stop):
             return None
@@ -163,13 +163,13 @@ class _Preemption:
     def take(self, offer: _Offer, task_id: TaskId) -> None:
         """Stop the offer's victims, and keep the resources for the waiting task."""
         for victim in offer.victims:
-            service_id = self._whatif.view.tasks[victim].service_id
+            service_id = self._state.view.tasks[victim].service_id
             self._budgets[service_id] -= 1
-            self._whatif.disturbed.add(service_id)
-            self._whatif.do(
+            self._state.disturbed.add(service_id)
+            self._state.do(
                 SetDesired(task_id=victim, desired=DesiredState.SHUTDOWN, reason=Reason.PREEMPTED)
             )
-        self._whatif.hold(offer.node_id, task_id, self._more)
+        self._state.hold(offer.node_id, task_id, self._more)
 
     def _may_stop(self, tasks: Iterable[Task]) -> list[Task]:
         """Return the tasks that may be stopped, the least important first."""
@@ -178,7 +178,7 @@ class _Preemption:
         for task in sorted(tasks, key=self._worth):
             if task.service_id not in self._lesser or not task.is_live:
                 continue
-            restart = self._whatif.view.spec_of(task).task.restart
+            restart = self._state.view.spec_of(task).task.restart
             spent = used.get(task.service_id, 0)
             if restart.condition is RestartCondition.NONE or spent >= self._budget(task.service_id):
                 continue
@@ -190,7 +190,7 @@ class _Preemption:
         """Return whether the node takes one more task once the victims, and tasks that leave
         anyway, are gone."""
         gone = {task.id for task in victims} | {task.id for task in tasks if _leaves_room(task)}
-        load = self._whatif.load_without(node.id, gone)
+        load = self._state.load_without(node.id, gone)
         return first_refusal(self._filters, node, self._spec, load, self._name) is None
 
     def _worth(self, task: Task) -> tuple[int, bool, int, str]:
@@ -198,18 +198,18 @@ class _Preemption:
 
         The order is: the smallest priority, then tasks that may start elsewhere, then the youngest.
         """
-        is_held = bool(held_by(self._whatif.view, task))
+        is_held = bool(held_by(self._state.view, task))
         return (self._priority(task), is_held, -task.created_at_ms, task.id)
 
     def _priority(self, task: Task) -> int:
-        service = self._whatif.view.services.get(task.service_id)
+        service = self._state.view.services.get(task.service_id)
         return service.spec.priority if service else 0
 
     def _budget(self, service_id: ServiceId) -> float:
         """Return how many more of the service's tasks may be missing."""
         if service_id not in self._budgets:
-            service = self._whatif.view.services[service_id]
-            self._budgets[service_id] = budget_of(self._whatif.view, service)
+            service = self._state.view.services[service_id]
+            self._budgets[service_id] = budget_of(self._state.view, service)
         return self._budgets[service_id]
 
 

@@ -60,12 +60,12 @@ def plan(
     another strategy than spread, may not run a task twice (`stop_after`), have volumes on their
     nodes, or run beside another service.
     """
-    whatif = PassState(view, now_ms)
+    state = PassState(view, now_ms)
     chosen = sorted(view.services if service_ids is None else service_ids)
     services = [view.services[i] for i in chosen if i in view.services]
-    boards = [board for one in services if (board := _board(whatif, one)) is not None]
+    boards = [board for one in services if (board := _board(state, one)) is not None]
     found: list[Shift] = []
-    loads = _Loads(whatif)
+    loads = _Loads(state)
     for uneven in (_Board.uneven, _Board.lighter):
         for board in boards:
             while len(found) < MOST_SHIFTS and (pair := uneven(board, loads)) is not None:
@@ -73,9 +73,9 @@ def plan(
     return tuple(found)
 
 
-def _board(whatif: PassState, service: Service) -> "_Board | None":
+def _board(state: PassState, service: Service) -> "_Board | None":
     """Return the service's tasks by node; None if the service must not be moved now."""
-    view, spec = whatif.view, service.spec.task
+    view, spec = state.view, service.spec.task
     rollout = view.rollouts.get(service.id)
     is_rolled_out = rollout is not None and (rollout.phase.is_active or rollout.phase.is_paused)
     can_move = spec.restart.condition is not RestartCondition.NONE
@@ -94,8 +94,8 @@ def _board(whatif: PassState, service: Service) -> "_Board | None":
     if not is_settled or len(tasks) != service.spec.replicas:
         return None
     suited = suits(spec)
-    targets = {n.id for n in whatif.candidates(spec) if suited is None or suited(n)}
-    targets -= shunned_by(whatif, service)
+    targets = {n.id for n in state.candidates(spec) if suited is None or suited(n)}
+    targets -= shunned_by(state, service)
     return _Board(service, tasks, view.nodes, frozenset(targets))
 
 
@@ -156,8 +156,8 @@ class Rounds:
 class _Loads:
     """The nodes' loads as the plan changes them."""
 
-    def __init__(self, whatif: PassState) -> None:
-        self._whatif = whatif
+    def __init__(self, state: PassState) -> None:
+        self._state = state
         self._changed: dict[NodeId, Load] = {}
         self._less: dict[NodeId, tuple[int, int]] = {}
 
@@ -166,13 +166,13 @@ class _Loads:
 
         Tasks that leave still count, since they run until their successors have started.
         """
-        return self._changed.get(node_id) or self._whatif.load_of(node_id)
+        return self._changed.get(node_id) or self._state.load_of(node_id)
 
     def used(self, node_id: NodeId, more: More | None = None) -> int:
         """Return how much of the node is used after all planned moves, plus one `more` if given."""
         load, (nano_cpus, memory_bytes) = self.of(node_id), self._less.get(node_id, (0, 0))
         return used_of(
-            self._whatif.view.nodes[node_id],
+            self._state.view.nodes[node_id],
             load.weighed_nano_cpus - nano_cpus + (more.weighed_nano_cpus if more else 0),
             load.weighed_memory_bytes - memory_bytes + (more.weighed_memory_bytes if more else 0),
         )

@@ -72,61 +72,61 @@ class Group:
         return self.service.spec.name
 
 
-def place(whatif: PassState, service_id: ServiceId, drafts: Sequence[CreateTask]) -> None:
+def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask]) -> None:
     """Create the drafted tasks, and give them and the service's waiting tasks nodes if possible."""
-    service = whatif.view.services.get(service_id)
-    if service is None or not (drafts or service_id in whatif.view.unplaced):
+    service = state.view.services.get(service_id)
+    if service is None or not (drafts or service_id in state.view.unplaced):
         return
-    tasks = _wanting(whatif, service, drafts)
-    finished = whatif.slots_of(service_id).finished
+    tasks = _wanting(state, service, drafts)
+    finished = state.slots_of(service_id).finished
     left: list[tuple[Group, Sequence[Waiting]]] = []
 
     @cache  # in a rollout, each slot may be a group of its own
     def failures_of(revision: int) -> Counter[NodeId]:
-        listed = recent_failures(tasks, revision, whatif.now_ms)
-        return listed + finished.recent_failures(revision, whatif.now_ms)
+        listed = recent_failures(tasks, revision, state.now_ms)
+        return listed + finished.recent_failures(revision, state.now_ms)
 
-    for group in _groups(whatif, service, tasks, drafts):
+    for group in _groups(state, service, tasks, drafts):
         failures = failures_of(group.revision)
-        members = _place_group(whatif, group, failures)
+        members = _place_group(state, group, failures)
         if members and group.home is not None and not group.home.is_firm:
             group = evolve(group, members=members, home=None)
-            members = _place_group(whatif, group, failures)
+            members = _place_group(state, group, failures)
         left.append((group, members))
     for group, members in left:
         if members:
-            _leave_waiting(whatif, group, members)
+            _leave_waiting(state, group, members)
 
 
-def _wanting(whatif: PassState, service: Service, drafts: Sequence[CreateTask]) -> list[Task]:
+def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -> list[Task]:
     """Return the service's tasks that may need something, and the tasks that the drafts replace.
 
     Of the waiting tasks, return no more than this pass can place, unless other tasks may have to
     make way for them.
     """
-    slots = whatif.slots_of(service.id)  # slots at rest need nothing
-    most = whatif.room + 1
-    is_long = slots.waiting > most and not lesser(whatif.view, service.spec.priority)
-    is_long &= _are_alike(whatif.view, service)
+    slots = state.slots_of(service.id)  # slots at rest need nothing
+    most = state.room + 1
+    is_long = slots.waiting > most and not lesser(state.view, service.spec.priority)
+    is_long &= _are_alike(state.view, service)
     most = most if is_long else slots.waiting
     waiting = [row for one in slots.waiting_revisions for row in slots.waiting_rows(one, most)]
     before = slots.rows_of(draft.slot for draft in drafts if draft.slot in slots.left)
     return [*slots.restless_rows(), *before, *waiting]
 
 
-def explain_waiting(whatif: PassState, service_id: ServiceId) -> None:
+def explain_waiting(state: PassState, service_id: ServiceId) -> None:
     """Write why each waiting task of the service has no node, if the reason has changed."""
-    told: dict[tuple[int, Home | None], str] = {}
-    for task in _unexplained(whatif, service_id):
+    messages: dict[tuple[int, Home | None], str] = {}
+    for task in _unexplained(state, service_id):
         reason, message = Reason.WAITS_FOR_ROOM, WAITS_FOR_ROOM
-        if task.id not in whatif.promised:
-            spec, home = whatif.view.spec_of(task).task, home_of_task(whatif, task)
-            if (task.revision, home) not in told:
-                why = why_nowhere(whatif, spec, task.service_name, home=home)
-                told[task.revision, home] = why
-            reason, message = _reason_of(home), told[task.revision, home]
+        if task.id not in state.promised:
+            spec, home = state.view.spec_of(task).task, home_of_task(state, task)
+            if (task.revision, home) not in messages:
+                why = why_nowhere(state, spec, task.service_name, home=home)
+                messages[task.revision, home] = why
+            reason, message = _reason_of(home), messages[task.revision, home]
         if message and message != task.status.message:
-            whatif.do(ExplainTask(task_id=task.id, reason=reason, message=message))
+            state.do(ExplainTask(task_id=task.id, reason=reason, message=message))
 
 
 def _reason_of(home: Home | None) -> Reason:
@@ -140,25 +140,25 @@ def _are_alike(view: View, service: Service) -> bool:
     return all(held.unnamed_of != service.id for held in view.held_volumes.values())
 
 
-def _unexplained(whatif: PassState, service_id: ServiceId) -> list[Task]:
+def _unexplained(state: PassState, service_id: ServiceId) -> list[Task]:
     """Return the waiting tasks of the service that may need another message.
 
     Some tasks with the right message may be among them.
     """
-    service, slots = whatif.view.services.get(service_id), whatif.slots_of(service_id)
-    if service is None or whatif.promised or not _are_alike(whatif.view, service):
-        ids = whatif.view.unplaced.get(service_id, ())
-        return sorted((whatif.view.tasks[task_id] for task_id in ids), key=task_order)
+    service, slots = state.view.services.get(service_id), state.slots_of(service_id)
+    if service is None or state.promised or not _are_alike(state.view, service):
+        ids = state.view.unplaced.get(service_id, ())
+        return sorted((state.view.tasks[task_id] for task_id in ids), key=task_order)
     rows = [task for task in slots.restless_rows() if task.node_id is None and task.is_live]
     for number in slots.waiting_revisions:
-        spec = whatif.view.revisions[service_id][number].task
-        why = why_nowhere(whatif, spec, service.spec.name)
-        rows += slots.waiting_rows(number, whatif.room + 1, unless_told=why)
+        spec = state.view.revisions[service_id][number].task
+        why = why_nowhere(state, spec, service.spec.name)
+        rows += slots.waiting_rows(number, state.room + 1, unless_told=why)
     return sorted(rows, key=task_order)
 
 
 def why_nowhere(
-    whatif: PassState,
+    state: PassState,
     spec: TaskSpec,
     name: str,
     without: Collection[TaskId] = (),
@@ -170,17 +170,17 @@ def why_nowhere(
     `only` limits the question to one node. The tasks in `without` count as gone. If `home` is firm,
     no other nodes count.
     """
-    whole = with_followers(whatif.view, name, spec)
-    why = _why_nowhere(whatif, whole, name, without, only, home)
-    if not why or whole is spec or why == _why_nowhere(whatif, spec, name, without, only, home):
+    whole = with_followers(state.view, name, spec)
+    why = _why_nowhere(state, whole, name, without, only, home)
+    if not why or whole is spec or why == _why_nowhere(state, spec, name, without, only, home):
         return why[:MAX_MESSAGE]
-    others = ", ".join(one.spec.name for one in followers_of(whatif.view, name))
+    others = ", ".join(one.spec.name for one in followers_of(state.view, name))
     beside = f" (a node must suit {others} too: they run beside it)"
     return why[: MAX_MESSAGE - len(beside)] + beside
 
 
 def _why_nowhere(
-    whatif: PassState,
+    state: PassState,
     spec: TaskSpec,
     name: str,
     without: Collection[TaskId],
@@ -188,15 +188,15 @@ def _why_nowhere(
     home: Home | None,
 ) -> str:
     if home is not None and home.is_firm:
-        aside = _nodes_of(whatif, without)
-        loads = {node_id: _load(whatif, node_id, without, aside) for node_id in home.nodes}
-        return why_not_home(whatif.view, home, spec, name, loads, whatif.now_ms)
-    nodes = whatif.view.sorted_nodes() if only is None else [whatif.view.nodes[only]]
-    aside = _nodes_of(whatif, without)
-    skew = skew_of(whatif, spec, name, without) if only is None else None
+        aside = _nodes_of(state, without)
+        loads = {node_id: _load(state, node_id, without, aside) for node_id in home.nodes}
+        return why_not_home(state.view, home, spec, name, loads, state.now_ms)
+    nodes = state.view.sorted_nodes() if only is None else [state.view.nodes[only]]
+    aside = _nodes_of(state, without)
+    skew = skew_of(state, spec, name, without) if only is None else None
     found: list[Refusal] = []
     for node in nodes:
-        against = refusal(node, spec, _load(whatif, node.id, without, aside), name)
+        against = refusal(node, spec, _load(state, node.id, without, aside), name)
         if against is None and skew is not None:
             against = skew.against(node)
         if against is None:
@@ -205,17 +205,17 @@ def _why_nowhere(
     return in_one_sentence(found)
 
 
-def home_of_task(whatif: PassState, task: Task) -> Home | None:
+def home_of_task(state: PassState, task: Task) -> Home | None:
     """Return the nodes that have the volumes of the task's slot; None if it may start anywhere."""
-    service, spec = whatif.view.services.get(task.service_id), whatif.view.spec_of(task).task
-    return None if service is None else home_of(whatif, service, task.slot, spec)
+    service, spec = state.view.services.get(task.service_id), state.view.spec_of(task).task
+    return None if service is None else home_of(state, service, task.slot, spec)
 
 
 # --- groups -----------------------------------------------------------------------------------
 
 
 def _groups(
-    whatif: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
 ) -> list[Group]:
     """Return the waiting and drafted tasks in groups, in the order in which to place them."""
     stopping: dict[int, list[TaskId]] = {}
@@ -230,19 +230,17 @@ def _groups(
             waiting.append(task)
     members: dict[tuple[int, frozenset[TaskId], Home | None, frozenset[NodeId]], list[Waiting]]
     members = {}
-    revisions = whatif.view.revisions[service.id]
-    everyone: list[Waiting] = [*_by_claim(whatif, waiting), *drafts]
-    if followers_of(whatif.view, service.spec.name):
+    revisions = state.view.revisions[service.id]
+    everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
+    if followers_of(state.view, service.spec.name):
         for one in everyone:
-            beside = tasks_beside(whatif.view, service.spec.name, one.slot)
+            beside = tasks_beside(state.view, service.spec.name, one.slot)
             stopping.setdefault(one.slot, []).extend(beside)
     for one in everyone:
         leaving = stopping.get(one.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
-        home = home_of(whatif, service, one.slot, revisions[one.revision].task)
-        locked = locked_nodes(
-            whatif.view, revisions[one.revision].task, service.spec.name, one.slot
-        )
+        home = home_of(state, service, one.slot, revisions[one.revision].task)
+        locked = locked_nodes(state.view, revisions[one.revision].task, service.spec.name, one.slot)
         if home is not None and home.transfer:
             locked |= home.nodes
         members.setdefault((one.revision, predecessors, home, locked), []).append(one)
@@ -250,7 +248,7 @@ def _groups(
         Group(
             service=service,
             revision=revision,
-            spec=with_followers(whatif.view, service.spec.name, revisions[revision].task),
+            spec=with_followers(state.view, service.spec.name, revisions[revision].task),
             members=group,
             predecessors=predecessors,
             home=home,
@@ -266,14 +264,14 @@ def _groups(
 _NOBODY: frozenset[TaskId] = frozenset()
 
 
-def _by_claim(whatif: PassState, tasks: Sequence[Task]) -> list[Task]:
+def _by_claim(state: PassState, tasks: Sequence[Task]) -> list[Task]:
     """Sort the tasks, starting with those for which others made way.
 
     Otherwise other tasks could take the freed resources.
     """
-    told, promised = Reason.WAITS_FOR_ROOM, whatif.promised
+    reason, promised = Reason.WAITS_FOR_ROOM, state.promised
     ordered = sorted(tasks, key=_waiting_order)
-    first = [t for t in ordered if t.status.reason is told or t.id in promised]
+    first = [t for t in ordered if t.status.reason is reason or t.id in promised]
     if not first:
         return ordered
     claims = {task.id for task in first}
@@ -285,56 +283,56 @@ def _waiting_order(task: Task) -> tuple[int, int, str]:
     return (task.slot, task.created_at_ms, task.id)
 
 
-def _place_group(whatif: PassState, group: Group, failures: Counter[NodeId]) -> Sequence[Waiting]:
+def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> Sequence[Waiting]:
     """Give the group's tasks the best nodes; return the tasks that no node takes.
 
     The commands are applied together at the end.
     """
     spec, name = group.spec, group.name
     standing = Standing(spec, name, failures)
-    aside = _nodes_of(whatif, group.predecessors)
+    aside = _nodes_of(state, group.predecessors)
     suited, by_load = suits(spec), filters_by_load(spec)
-    follow = _Following(whatif, group, standing, aside)
-    skew = skew_of(whatif, spec, name) if group.home is None else None
-    tree = branches(_counts(whatif, group), None if skew is None else (skew.tasks, skew.most))
+    follow = _Following(state, group, standing, aside)
+    skew = skew_of(state, spec, name) if group.home is None else None
+    tree = branches(_counts(state, group), None if skew is None else (skew.tasks, skew.most))
 
-    add, score, known = tree.add, standing.score, whatif.loads
+    add, score, known = tree.add, standing.score, state.loads
     path_of = _path_of(spec)
     asks_only_to_be_let_in = by_load in ((is_let_in,), (gets_image, is_let_in))
     # This loop can see thousands of nodes for each of thousands of groups, so it avoids every call
     # that it can.
-    for node in _candidates(whatif, group):
+    for node in _candidates(state, group):
         if suited is not None and not suited(node):
             continue
         load = known.get(node.id)
         if load is None or aside:
-            load = _load(whatif, node.id, group.predecessors, aside)
+            load = _load(state, node.id, group.predecessors, aside)
         is_let_in_by_all = asks_only_to_be_let_in and not (
             load.shunned or node.description.low_disk
         )
         if is_let_in_by_all or first_refusal(by_load, node, spec, load, name) is None:
             add(path_of(node) if path_of else (), score(node, load))
 
-    most, bound = min(whatif.room, len(group.members)), follow.bound
+    most, bound = min(state.room, len(group.members)), follow.bound
     take = follow.take_like if follow.is_plain else follow.take
     while tree and len(bound) < most:
         tree.take(take)
-    whatif.do_all(bound, {n: load for n, load in follow.loads().items() if n not in aside})
-    whatif.is_full |= bool(tree) and len(bound) < len(group.members)
+    state.do_all(bound, {n: load for n, load in follow.loads().items() if n not in aside})
+    state.is_full |= bool(tree) and len(bound) < len(group.members)
     return group.members[len(bound) :]
 
 
-def _candidates(whatif: PassState, group: Group) -> Sequence[Node]:
+def _candidates(state: PassState, group: Group) -> Sequence[Node]:
     """Return the nodes that are ready for the group's members, in no order."""
     home, spec = group.home, group.spec
     if home is None:
-        ready = whatif.candidates(spec)
+        ready = state.candidates(spec)
         return [node for node in ready if node.id not in group.locked] if group.locked else ready
-    rows = (whatif.view.nodes.get(node_id) for node_id in home.nodes - group.locked)
+    rows = (state.view.nodes.get(node_id) for node_id in home.nodes - group.locked)
     nodes = [
-        opened(home, node, whatif.now_ms)
+        opened(home, node, state.now_ms)
         for node in rows
-        if node is not None and not is_being_left(whatif.view, node.id, group.name)
+        if node is not None and not is_being_left(state.view, node.id, group.name)
     ]
     return [node for node in nodes if first_refusal(BY_RUNTIME, node, spec, Load(), "") is None]
 
@@ -343,13 +341,13 @@ class _Following:
     """Gives a group's members their nodes one by one, and keeps track of the nodes' loads."""
 
     def __init__(
-        self, whatif: PassState, group: Group, standing: Standing, aside: Collection[NodeId | None]
+        self, state: PassState, group: Group, standing: Standing, aside: Collection[NodeId | None]
     ) -> None:
         spec, name = group.spec, group.name
         self.bound: list[CreateTask | AssignTask] = []
-        self._whatif, self._group, self._aside = whatif, group, aside
-        self._nodes, self._score = whatif.view.nodes, standing.score
-        own = whatif.view.revisions[group.service.id][group.revision].task
+        self._state, self._group, self._aside = state, group, aside
+        self._nodes, self._score = state.view.nodes, standing.score
+        own = state.view.revisions[group.service.id][group.revision].task
         self._own_devices = len(own.devices)
         """How many of the spec's devices are for the members. The rest are for followers, which get
         them when they start."""
@@ -393,10 +391,10 @@ class _Following:
         return self._score(node, load)
 
     def _load(self, node_id: NodeId) -> Load:
-        return _load(self._whatif, node_id, self._group.predecessors, self._aside)
+        return _load(self._state, node_id, self._group.predecessors, self._aside)
 
 
-def _counts(whatif: PassState, group: Group) -> list[Mapping[Path, int]]:
+def _counts(state: PassState, group: Group) -> list[Mapping[Path, int]]:
     """Count the service's tasks on the nodes with each label value.
 
     There is one mapping for each label to spread over. The keys of the second one have the values
@@ -404,9 +402,9 @@ def _counts(whatif: PassState, group: Group) -> list[Mapping[Path, int]]:
     """
     found: list[Counter[Path]] = [Counter() for _ in group.spec.placement.spread_over]
     path_of = _path_of(group.spec)
-    nodes = whatif.view.nodes.values() if path_of else ()
+    nodes = state.view.nodes.values() if path_of else ()
     for node in nodes:
-        live = whatif.load_of(node.id).live_of(group.name)
+        live = state.load_of(node.id).live_of(group.name)
         if live and path_of:
             path = path_of(node)
             for depth, counts in enumerate(found, 1):
@@ -430,39 +428,39 @@ def _bound(
     return evolve(one, node_id=node_id, devices=devices)
 
 
-def _leave_waiting(whatif: PassState, group: Group, left: Sequence[Waiting]) -> None:
+def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> None:
     """Create the drafted tasks without a node, and let less important tasks make way.
 
     `explain_waiting` explains the tasks that have waited before, and those that a full pass leaves.
     """
     drafts = [one for one in left if isinstance(one, CreateTask)]
-    if drafts and not whatif.is_full:
-        spec = whatif.view.revisions[group.service.id][group.revision].task
-        message = why_nowhere(whatif, spec, group.name, home=group.home)
+    if drafts and not state.is_full:
+        spec = state.view.revisions[group.service.id][group.revision].task
+        message = why_nowhere(state, spec, group.name, home=group.home)
         for one in drafts:
-            whatif.do(evolve(one, reason=_reason_of(group.home), message=message))
-    if not whatif.is_full:
+            state.do(evolve(one, reason=_reason_of(group.home), message=message))
+    if not state.is_full:
         only = None if group.home is None else group.home.nodes
         if group.locked:
-            only = frozenset(whatif.view.nodes if only is None else only) - group.locked
-        make_room(whatif, group.service, group.spec, [_id_of(one) for one in left], only=only)
+            only = frozenset(state.view.nodes if only is None else only) - group.locked
+        make_room(state, group.service, group.spec, [_id_of(one) for one in left], only=only)
 
 
 def _id_of(one: Waiting) -> TaskId:
     return one.id if isinstance(one, Task) else one.task_id
 
 
-def _nodes_of(whatif: PassState, task_ids: Collection[TaskId]) -> Collection[NodeId | None]:
-    return {whatif.view.tasks[task_id].node_id for task_id in task_ids}
+def _nodes_of(state: PassState, task_ids: Collection[TaskId]) -> Collection[NodeId | None]:
+    return {state.view.tasks[task_id].node_id for task_id in task_ids}
 
 
 def _load(
-    whatif: PassState,
+    state: PassState,
     node_id: NodeId,
     without: Collection[TaskId],
     aside: Collection[NodeId | None],
 ) -> Load:
     """Return the node's load without some tasks. `aside` are the nodes of these tasks."""
     if aside and node_id in aside:
-        return whatif.load_without(node_id, without)
-    return whatif.load_of(node_id)
+        return state.load_without(node_id, without)
+    return state.load_of(node_id)

@@ -161,17 +161,17 @@ def _ended_for_good(view: View, other: Service, slot: Slot) -> bool:
 # --- removal -------------------------------------------------------------------------------------
 
 
-def is_still_needed(whatif: PassState, service_id: ServiceId, name: str) -> bool:
+def is_still_needed(state: PassState, service_id: ServiceId, name: str) -> bool:
     """Return whether a removed service must keep running for now.
 
     That is so while another removed service depends on it and has not stopped.
     """
-    view = whatif.view
-    if whatif.leaving is None:
-        whatif.leaving = _leaving(view)
+    view = state.view
+    if state.leaving is None:
+        state.leaving = _leaving(view)
     return any(
         not view.tasks[task_id].status.state.is_terminal
-        for other in whatif.leaving.get(name, ())
+        for other in state.leaving.get(name, ())
         if other != service_id
         for task_id in view.tasks_by_service.get(other, ())
     )

@@ -32,7 +32,7 @@ GONE = 0
 """The revision number of a removed service. All tasks of such a service must be removed."""
 
 
-Told = tuple[int, str]
+WaitKey = tuple[int, str]
 """A task's revision and message."""
 
 
@@ -60,7 +60,7 @@ class ServiceSlots:
         self._restless = Ordered[Key]()
         self._ended = Ordered[Key]()
         """Slots with ended tasks that may have to be forgotten."""
-        self._waiting: dict[Told, Ordered[Key]] = {}
+        self._waiting: dict[WaitKey, Ordered[Key]] = {}
         """Slots whose only task waits for a node, by the task's revision and message."""
         self.left = Ordered[int]()
         """Numbers of the slots that are being removed. New slots may reuse them."""
@@ -140,8 +140,8 @@ class ServiceSlots:
         """
         groups = [
             members.first(most)
-            for (number, told), members in self._waiting.items()
-            if number == revision and told != unless_told
+            for (number, message), members in self._waiting.items()
+            if number == revision and message != unless_told
         ]
         first = sorted(chain.from_iterable(groups))[:most]
         rows = (self._rows[task_id] for key in first for task_id in self._slots[key])
@@ -265,7 +265,7 @@ class ServiceSlots:
         elif self._waits_for_rollout(left, tasks):
             self.outdated.add(key[0])
         elif self._only_waits(left, tasks):
-            self._waiting.setdefault(_told_of(left), Ordered()).add(key)
+            self._waiting.setdefault(_wait_key(left), Ordered()).add(key)
             if left.revision != self.revision:
                 self.never_begun.add(key[0])
         else:
@@ -295,11 +295,11 @@ class ServiceSlots:
 
     def _forget_waiting(self, key: Key, task: Task) -> None:
         """Note that the slot, which had this row, no longer waits with this message."""
-        members = self._waiting.get(_told_of(task))
+        members = self._waiting.get(_wait_key(task))
         if members is not None:
             members.discard(key)
             if not members:
-                del self._waiting[_told_of(task)]
+                del self._waiting[_wait_key(task)]
 
     def _left(self, tasks: list[Task]) -> Task | None:
         """Return the slot's only task, apart from up to `HISTORY` ended ones; None if there are
@@ -408,7 +408,7 @@ class IdleSlots:
         return known
 
 
-def _told_of(task: Task) -> Told:
+def _wait_key(task: Task) -> WaitKey:
     return (task.revision, task.status.message)
 
 
@@ -436,3 +436,6 @@ def _is_history(task: Task, is_job: bool) -> bool:
     is_failure = state in (TaskState.FAILED, TaskState.REJECTED)
     is_needed = is_failure or (is_job and state is TaskState.COMPLETE)
     return state.is_terminal and not is_needed and task.desired is not DesiredState.REMOVE
+
+
+Told = WaitKey  # the name up to release 0.3

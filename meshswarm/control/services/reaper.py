@@ -9,12 +9,12 @@ from meshswarm.model.task import DesiredState
 from meshswarm.store.commands import ForgetTask
 
 
-def reap(whatif: PassState, service_id: ServiceId) -> None:
+def reap(state: PassState, service_id: ServiceId) -> None:
     """Forget the service's ended tasks that are no longer of interest."""
-    slots = whatif.slots_of(service_id).ended(whatif.room + 1)
+    slots = state.slots_of(service_id).ended(state.room + 1)
     if not slots:
         return
-    service = whatif.view.services.get(service_id)
+    service = state.view.services.get(service_id)
     keep = 0 if service is None else history_of(service.spec.task.restart, HISTORY)
     forgotten: list[ForgetTask] = []
     for slot in slots:
@@ -22,4 +22,4 @@ def reap(whatif: PassState, service_id: ServiceId) -> None:
         history = [task for task in slot.dead if task.desired is not DesiredState.REMOVE]
         rows = [*unwanted, *history[: max(0, len(history) - keep)]]
         forgotten += [ForgetTask(task_id=task.id) for task in rows]
-    whatif.do_each(forgotten)
+    state.do_each(forgotten)

@@ -43,63 +43,63 @@ STOP_ORDER_MS = 200
 """How often to check a removed service that must wait until others have stopped."""
 
 
-def reconcile(whatif: PassState, service_id: ServiceId) -> list[CreateTask]:
+def reconcile(state: PassState, service_id: ServiceId) -> list[CreateTask]:
     """Create, stop and renew the service's tasks; return the new tasks that still need a node."""
-    service = whatif.view.services.get(service_id)
+    service = state.view.services.get(service_id)
     if service is None:
-        _remove_all(whatif, service_id)
+        _remove_all(state, service_id)
         return []
-    if service_id in whatif.reverted:
+    if service_id in state.reverted:
         return []
-    end_delays(whatif, service)
+    end_delays(state, service)
     if service.spec.mode.is_job:
-        return reconcile_run(whatif, service)
+        return reconcile_run(state, service)
     if service.spec.task.anchor_service is not None:
-        end_cut_off(whatif, service_id)
-    wanted, unwanted, counted = _divide_slots(whatif, service)
+        end_cut_off(state, service_id)
+    wanted, unwanted, counted = _divide_slots(state, service)
     if unwanted:
-        remove(whatif, unwanted)
-        whatif.slots_of(service_id)  # so that `counted` leaves out the removed slots
-    wanted = [_without_surplus(whatif, service, slot) for slot in wanted]
-    carry_on(whatif, service, wanted, counted)
-    if service_id in whatif.reverted:
+        remove(state, unwanted)
+        state.slots_of(service_id)  # so that `counted` leaves out the removed slots
+    wanted = [_without_surplus(state, service, slot) for slot in wanted]
+    carry_on(state, service, wanted, counted)
+    if service_id in state.reverted:
         return []
-    turns = {key_of(turn.slot): turn for turn in next_turns(whatif, service, wanted, counted)}
-    spend_turns(whatif, service, sum(t.revision == service.revision for t in turns.values()))
+    turns = {key_of(turn.slot): turn for turn in next_turns(state, service, wanted, counted)}
+    spend_turns(state, service, sum(t.revision == service.revision for t in turns.values()))
     if counted.outdated and turns:
         slots = {key_of(turn.slot): turn.slot for turn in turns.values()}
         slots |= {key_of(slot): slot for slot in wanted}
         wanted = sorted(slots.values(), key=lambda slot: slot.number)
-    return _drafts(whatif, service, wanted, turns)
+    return _drafts(state, service, wanted, turns)
 
 
-def _remove_all(whatif: PassState, service_id: ServiceId) -> None:
+def _remove_all(state: PassState, service_id: ServiceId) -> None:
     """Stop the tasks of a removed service, unless other services must stop first."""
-    task_id = next(iter(whatif.view.tasks_by_service.get(service_id, ())), None)
+    task_id = next(iter(state.view.tasks_by_service.get(service_id, ())), None)
     if task_id is None:
         return
-    if is_still_needed(whatif, service_id, whatif.view.tasks[task_id].service_name):
-        whatif.look_again(service_id, whatif.now_ms + STOP_ORDER_MS)
+    if is_still_needed(state, service_id, state.view.tasks[task_id].service_name):
+        state.look_again(service_id, state.now_ms + STOP_ORDER_MS)
         return
-    remove(whatif, whatif.slots_of(service_id).first_others(whatif.room + 1))
+    remove(state, state.slots_of(service_id).first_others(state.room + 1))
 
 
 def _drafts(
-    whatif: PassState, service: Service, wanted: Sequence[Slot], turns: Mapping[str, Turn]
+    state: PassState, service: Service, wanted: Sequence[Slot], turns: Mapping[str, Turn]
 ) -> list[CreateTask]:
     """Continue each slot, or renew it if it has its turn; return the tasks that still need a
     node."""
     drafts: list[CreateTask] = []
-    held = unmet(whatif.view, service)
+    held = unmet(state.view, service)
     for slot in wanted:
         if held is not None and slot.latest is None:
             continue
-        if len(drafts) > whatif.room:
+        if len(drafts) > state.room:
             break  # The pass is full once these are placed; the next pass does the rest.
         turn = turns.get(key_of(slot)) if turns else None
-        made = _renew(whatif, service, turn) if turn else keep(whatif, service, slot)
+        made = _renew(state, service, turn) if turn else keep(state, service, slot)
         if made is not None and made.node_id is not None:
-            whatif.do(made)
+            state.do(made)
         elif made is not None:
             drafts.append(made)
     return drafts
@@ -109,7 +109,7 @@ def _drafts(
 
 
 def _divide_slots(
-    whatif: PassState, service: Service
+    state: PassState, service: Service
 ) -> tuple[list[Slot], list[Slot], SettledSlots]:
     """Return the slots to continue or fill, the slots to remove, and those that a rollout only
     counts.
@@ -117,22 +117,22 @@ def _divide_slots(
     Slots that need nothing (`idle_slots`) are in neither list. That keeps a pass over a large
     service short.
     """
-    slots = whatif.slots_of(service.id)
+    slots = state.slots_of(service.id)
     if service.spec.mode.is_global:
-        return *slots_by_node(whatif, service, slots.everyone()), NOTHING
+        return *slots_by_node(state, service, slots.everyone()), NOTHING
     others, counted = slots.others(), NOTHING
-    rollout = whatif.view.rollouts.get(service.id)
+    rollout = state.view.rollouts.get(service.id)
     is_rolled_out = rollout is not None and rollout.phase.is_active
-    moves = (slot for slot in others if is_outdated(slot, service) or leaves(whatif.view, slot))
+    moves = (slot for slot in others if is_outdated(slot, service) or leaves(state.view, slot))
     if is_rolled_out or SettledSlots(slots).outdated or any(moves):
-        unsettled = slots.settle(policy_of(whatif.view, service), partial(is_settled, whatif))
-        on_dead = {number for node in _dead(whatif.view) for number in slots.surplus.on(node)}
+        unsettled = slots.settle(policy_of(state.view, service), partial(is_settled, state))
+        on_dead = {number for node in _dead(state.view) for number in slots.surplus.on(node)}
         counted = SettledSlots(slots, frozenset(on_dead & slots.settled))
         watched = {*unsettled, *counted.on_dead_nodes, *slots.finished.troubled}
         others += slots.numbered(sorted(watched))
     shares = service.spec.task.anchor_service is not None
-    is_paired = shares or bool(followers_of(whatif.view, service.spec.name))
-    most = whatif.room + 1
+    is_paired = shares or bool(followers_of(state.view, service.spec.name))
+    most = state.room + 1
     return *_replicated(service, slots, others, most, is_paired=is_paired), counted
 
 
@@ -178,7 +178,7 @@ def _replicated(
 # --- one slot ---------------------------------------------------------------------------------
 
 
-def _without_surplus(whatif: PassState, service: Service, slot: Slot) -> Slot:
+def _without_surplus(state: PassState, service: Service, slot: Slot) -> Slot:
     """Stop the slot's live tasks except for one, and return the slot after that.
 
     With start-first the old task stays too, until the new one has proved itself. The task to keep
@@ -190,19 +190,19 @@ def _without_surplus(whatif: PassState, service: Service, slot: Slot) -> Slot:
     if len(live) < 2:
         return slot
     left = [task for task in live if task.revision == service.revision] or live
-    left = [task for task in left if not is_leaving(whatif.view, task)] or left
+    left = [task for task in left if not is_leaving(state.view, task)] or left
     kept = ([task for task in left if task.is_healthy] or left)[-1]
-    beside = _beside(whatif, service, kept, live)
+    beside = _beside(state, service, kept, live)
     for task in live:
         if task is not kept and task is not beside:
-            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
-    others = [whatif.view.tasks[task.id] for task in slot.tasks if task is not kept]
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    others = [state.view.tasks[task.id] for task in slot.tasks if task is not kept]
     return evolve(slot, tasks=(*others, kept))
 
 
-def _beside(whatif: PassState, service: Service, kept: Task, live: Sequence[Task]) -> Task | None:
+def _beside(state: PassState, service: Service, kept: Task, live: Sequence[Task]) -> Task | None:
     """Return the old task that runs on until its successor `kept` has proved itself."""
-    view, now_ms = whatif.view, whatif.now_ms
+    view, now_ms = state.view, state.now_ms
     is_first = policy_of(view, service).order is UpdateOrder.START_FIRST
     is_rolled_out = is_first and kept.revision == service.revision
     # A task that is younger than `kept` belongs to a revision that was given up meanwhile.
@@ -217,31 +217,31 @@ def _beside(whatif: PassState, service: Service, kept: Task, live: Sequence[Task
             or (is_leaving(view, task) and not is_overdue(view, task, now_ms))
         )
     ]
-    if not olds or has_proved_itself(whatif, service, kept):
+    if not olds or has_proved_itself(state, service, kept):
         return None
     by_ms = goes_by_ms(view, olds[-1])
     if by_ms is not None and by_ms > now_ms:
-        whatif.look_again(service.id, by_ms)
+        state.look_again(service.id, by_ms)
     return olds[-1]
 
 
-def _renew(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
+def _renew(state: PassState, service: Service, turn: Turn) -> CreateTask | None:
     """Draft the slot's new task, and stop the present one unless both may run together for a
     while."""
     if turn.start_first:
-        return _add(whatif, service, turn)
+        return _add(state, service, turn)
     live = turn.slot.live
     if live is not None:
-        whatif.do(SetDesired(task_id=live.id, desired=DesiredState.SHUTDOWN))
-        condition = whatif.view.spec_of(live).task.restart.condition
+        state.do(SetDesired(task_id=live.id, desired=DesiredState.SHUTDOWN))
+        condition = state.view.spec_of(live).task.restart.condition
         if live.revision == turn.revision and condition is RestartCondition.NONE:
             return None
-    now = [whatif.view.tasks[task.id] for task in turn.slot.tasks]
+    now = [state.view.tasks[task.id] for task in turn.slot.tasks]
     slot = evolve(turn.slot, tasks=tuple(now))
-    return draft(whatif, service, slot, Successor(revision=turn.revision))
+    return draft(state, service, slot, Successor(revision=turn.revision))
 
 
-def _add(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
+def _add(state: PassState, service: Service, turn: Turn) -> CreateTask | None:
     """Draft a task beside the slot's present one; after a failure, with the delay of a restart.
 
     During a move the slot has two tasks already. The older one stops, and the new task waits for
@@ -249,8 +249,8 @@ def _add(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
     """
     slot = turn.slot
     for task in slot.surplus:
-        whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
-    slot = evolve(slot, tasks=tuple(whatif.view.tasks[task.id] for task in slot.tasks))
+        state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    slot = evolve(slot, tasks=tuple(state.view.tasks[task.id] for task in slot.tasks))
     since_ms = slot.live.created_at_ms if slot.live else 0
     before = [
         task
@@ -261,5 +261,5 @@ def _add(whatif: PassState, service: Service, turn: Turn) -> CreateTask | None:
     if before:
         tried = evolve(slot, tasks=tuple(before))
         restart = service.spec.task.restart
-        following = successor(tried, restart, turn.revision, whatif.now_ms)
-    return None if following is None else draft(whatif, service, slot, following)
+        following = successor(tried, restart, turn.revision, state.now_ms)
+    return None if following is None else draft(state, service, slot, following)

@@ -22,22 +22,22 @@ from meshswarm.store.view import View
 
 
 def slots_by_node(
-    whatif: PassState, service: Service, slots: Sequence[Slot]
+    state: PassState, service: Service, slots: Sequence[Slot]
 ) -> tuple[list[Slot], list[Slot]]:
     """Return a global service's slots, one for each node where it belongs, and the slots to remove.
 
     On a drained node the service's task is the last to go, or goes at the deadline: the other tasks
     there may need it.
     """
-    service = with_anchors(whatif.view, service)
-    wanted_on = {node.id for node in whatif.view.sorted_nodes() if belongs_on(service, node)}
+    service = with_anchors(state.view, service)
+    wanted_on = {node.id for node in state.view.sorted_nodes() if belongs_on(service, node)}
     present = {slot.node_id: slot for slot in slots if slot.number == 0 and slot.node_id}
     wanted_on |= {
         node_id
         for node_id, slot in present.items()
         if node_id not in wanted_on
         and slot.live is not None
-        and _is_needed(whatif, service, slot.live)
+        and _is_needed(state, service, slot.live)
     }
     unwanted = [slot for slot in slots if slot.number or slot.node_id not in wanted_on]
     wanted = [
@@ -46,16 +46,16 @@ def slots_by_node(
     return wanted, unwanted
 
 
-def _is_needed(whatif: PassState, service: Service, task: Task) -> bool:
+def _is_needed(state: PassState, service: Service, task: Task) -> bool:
     """Return whether a global service's task must stay on its drained node, since others are still
     there."""
-    view, node = whatif.view, whatif.view.nodes.get(task.node_id or NodeId(""))
+    view, node = state.view, state.view.nodes.get(task.node_id or NodeId(""))
     if node is None or node.availability is not Availability.DRAIN:
         return False
-    if not _fits(service, node) or is_overdue(view, task, whatif.now_ms):
+    if not _fits(service, node) or is_overdue(view, task, state.now_ms):
         return False
     if node.drain_by_ms:
-        whatif.look_again(service.id, node.drain_by_ms)
+        state.look_again(service.id, node.drain_by_ms)
     rows = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node.id, ()))
     return any(row.slot and not row.status.state.is_terminal for row in rows)
 
@@ -88,7 +88,7 @@ def _fits(service: Service, node: Node) -> bool:
     return all(holds(constraint, node) for constraint in service.spec.task.constraints)
 
 
-def remove(whatif: PassState, slots: Iterable[Slot]) -> None:
+def remove(state: PassState, slots: Iterable[Slot]) -> None:
     """Stop the running tasks in the slots, and forget the ended ones."""
     over: list[ForgetTask] = []
     running: list[SetDesired] = []
@@ -98,47 +98,47 @@ def remove(whatif: PassState, slots: Iterable[Slot]) -> None:
                 over.append(ForgetTask(task_id=task.id))
             elif task.desired < DesiredState.REMOVE:
                 running.append(SetDesired(task_id=task.id, desired=DesiredState.REMOVE))
-    whatif.do_each(over)
-    whatif.do_each(running)
+    state.do_each(over)
+    state.do_each(running)
 
 
-def keep(whatif: PassState, service: Service, slot: Slot) -> CreateTask | None:
+def keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
     """Let the slot's task start when it may, or draft the task that replaces it."""
     live, latest = slot.live, slot.latest
     if live is None:
-        spec = whatif.view.spec_of(latest).task if latest else service.spec.task
-        following = successor(slot, restart_of(service, spec), service.revision, whatif.now_ms)
-        return None if following is None else draft(whatif, service, slot, following)
+        spec = state.view.spec_of(latest).task if latest else service.spec.task
+        following = successor(slot, restart_of(service, spec), service.revision, state.now_ms)
+        return None if following is None else draft(state, service, slot, following)
     if live.desired < DesiredState.RUNNING and not slot.stopping:
-        if live.not_before_ms > whatif.now_ms:
-            whatif.look_again(service.id, live.not_before_ms)
+        if live.not_before_ms > state.now_ms:
+            state.look_again(service.id, live.not_before_ms)
         else:
-            whatif.do(SetDesired(task_id=live.id, desired=DesiredState.RUNNING))
+            state.do(SetDesired(task_id=live.id, desired=DesiredState.RUNNING))
     return None
 
 
-def end_delays(whatif: PassState, service: Service) -> None:
+def end_delays(state: PassState, service: Service) -> None:
     """Stop the tasks that wait after a failure, if a user has asked since then to try again.
 
     A task that follows a stopped one starts without a delay.
     """
     if not service.retried_at_ms:
         return
-    for task in whatif.slots_of(service.id).restless_rows():
-        is_waiting = task.is_live and task.not_before_ms > whatif.now_ms
+    for task in state.slots_of(service.id).restless_rows():
+        is_waiting = task.is_live and task.not_before_ms > state.now_ms
         if is_waiting and task.created_at_ms <= service.retried_at_ms:
-            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
 
 
 def draft(
-    whatif: PassState, service: Service, slot: Slot, following: Successor
+    state: PassState, service: Service, slot: Slot, following: Successor
 ) -> CreateTask | None:
     """Return the slot's next task; None if the task must be on a certain node and that node does
     not take it.
 
     The scheduler chooses the node, except for global services and followers.
     """
-    view, before = whatif.view, slot.stopping
+    view, before = state.view, slot.stopping
     latest = slot.latest.id if slot.latest else ""
     # The term differs after a recovery, which may use the indexes of lost entries again.
     moment = (view.term, view.index)
@@ -147,10 +147,10 @@ def draft(
     spec, node_id, anchor = view.revisions[service.id][following.revision].task, slot.node_id, None
     leaving = [task.id for task in before if task.ending is not Reason.PREEMPTED]
     if spec.anchor_service is not None:
-        beside = place_beside(whatif, service, slot, spec, leaving)
+        beside = place_beside(state, service, slot, spec, leaving)
         if beside.node is None or beside.against:
             if beside.node is not None:
-                make_room(whatif, service, spec, [task_id], only=(beside.node.id,))
+                make_room(state, service, spec, [task_id], only=(beside.node.id,))
             return None
         node_id, anchor = beside.node.id, beside.anchor
         devices = granted(beside.node, spec, beside.load)
@@ -158,7 +158,7 @@ def draft(
         node = view.nodes[slot.node_id]
         load = load_of(view, node.id, without=leaving)
         if refusal(node, spec, load, service.spec.name) is not None:
-            make_room(whatif, service, spec, [task_id], only=(node.id,))
+            make_room(state, service, spec, [task_id], only=(node.id,))
             return None
         devices = granted(node, spec, load)
     if node_id in locked_nodes(view, spec, service.spec.name, slot.number):

@@ -45,14 +45,14 @@ class Home:
     """The transfer of these volumes for which the slot waits, in words."""
 
 
-def home_of(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
+def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
     """Return the nodes that have the data of a slot and of its followers; None if it may start
     anywhere."""
-    own = _own_home(whatif, service, slot, spec)
-    followers = followers_of(whatif.view, service.spec.name)
+    own = _own_home(state, service, slot, spec)
+    followers = followers_of(state.view, service.spec.name)
     if not followers:
         return own
-    theirs = (_own_home(whatif, one, slot, one.spec.task) for one in followers)
+    theirs = (_own_home(state, one, slot, one.spec.task) for one in followers)
     homes = [home for home in (own, *theirs) if home is not None]
     homes = [home for home in homes if home.is_firm] or homes
     if not homes:
@@ -71,8 +71,8 @@ def _volume(place: tuple[str, frozenset[NodeId]]) -> str:
     return place[0]
 
 
-def _own_home(whatif: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
-    view = whatif.view
+def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
+    view = state.view
     if not slot or not (spec.mounts or view.held_volumes):
         return None
     volumes = volumes_for(spec, service.spec.name, str(slot))
@@ -99,7 +99,7 @@ def _own_home(whatif: PassState, service: Service, slot: int, spec: TaskSpec) ->
                 found[unnamed] = here
     is_own, is_used = bool(found), True
     if slot == FIRST_SLOT and len(found) < len(volumes):
-        others = _Others(whatif, service, spec, owner)
+        others = _Others(state, service, spec, owner)
         found |= {name: on for name in volumes.keys() - found if (on := others.holding(name))}
         if not found:
             is_used = False
@@ -125,14 +125,14 @@ def _with_transfer(view: View, home: Home) -> Home:
 class _Others:
     """Where other services have the volumes that a service's first task mounts."""
 
-    def __init__(self, whatif: PassState, service: Service, spec: TaskSpec, owner: str) -> None:
-        self._whatif, self._service, self._spec, self._owner = whatif, service, spec, owner
+    def __init__(self, state: PassState, service: Service, spec: TaskSpec, owner: str) -> None:
+        self._state, self._service, self._spec, self._owner = state, service, spec, owner
         self._suited = suits(spec)
 
     def holding(self, name: str) -> frozenset[NodeId]:
         """Return the nodes on which other services used the volume; none if another slot of this
         one did."""
-        rows = self._whatif.volume_users.held(self._whatif.view, name)
+        rows = self._state.volume_users.held(self._state.view, name)
         if any(row.service == self._owner for row in rows):
             return frozenset()
         now = self._admitted((row.service, row.node_id) for row in rows if name in row.names)
@@ -141,7 +141,7 @@ class _Others:
     def starting(self, name: str) -> frozenset[NodeId]:
         """Return the nodes on which other services are about to use the volume, if nobody has used
         it yet."""
-        users, view = self._whatif.volume_users, self._whatif.view
+        users, view = self._state.volume_users, self._state.view
         if users.held(view, name):
             return frozenset()
         tasks = (
@@ -163,15 +163,15 @@ class _Others:
             if node_id is not None
             and self._suits(node_id)
             and not self._keeps_apart(name)
-            and not is_given_up(self._whatif.view, self._service, node_id)
+            and not is_given_up(self._state.view, self._service, node_id)
         )
 
     def _suits(self, node_id: NodeId) -> bool:
-        node = self._whatif.view.nodes.get(node_id)
+        node = self._state.view.nodes.get(node_id)
         return node is None or self._suited is None or self._suited(node)
 
     def _keeps_apart(self, name: str) -> bool:
-        other = self._whatif.view.service_named(name)
+        other = self._state.view.service_named(name)
         its = frozenset[str]() if other is None else shunned_by(other.spec.task)
         return name in shunned_by(self._spec) or self._service.spec.name in its
 

@@ -83,18 +83,18 @@ def shares_volume(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> bool
 # --- recording ----------------------------------------------------------------------------------
 
 
-def note_volumes(whatif: PassState, dirty: frozenset[Key] | None) -> None:
+def note_volumes(state: PassState, dirty: frozenset[Key] | None) -> None:
     """Record which volumes the tasks that ran have used, unless that is known."""
     noted = 0
-    for task in _tasks_with_volumes(whatif.view, dirty):
-        command = _news(whatif.view, task)
+    for task in _tasks_with_volumes(state.view, dirty):
+        command = _news(state.view, task)
         if command is None:
             continue
         if noted >= MOST_NOTED:
-            whatif.revisit.add((Table.TASKS, task.id))
-            whatif.wake(whatif.now_ms)
+            state.revisit.add((Table.TASKS, task.id))
+            state.wake(state.now_ms)
             continue
-        whatif.do(command)
+        state.do(command)
         noted += 1
 
 

@@ -21,38 +21,38 @@ BACKUP_LEASE_MS = 90_000
 """How long tasks stay stopped for a backup whose client is silent."""
 
 
-def drive_transfers(whatif: PassState) -> None:
+def drive_transfers(state: PassState) -> None:
     """Take the next step of each unfinished transfer, if it is the leader's."""
-    for row in unfinished(whatif.view):
-        _stop_on_replaced(whatif, row)
+    for row in unfinished(state.view):
+        _stop_on_replaced(state, row)
         if not row.phase.is_open:
-            if row.worker not in whatif.view.nodes:
-                whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
-        elif failure := _failure(whatif, row):
-            whatif.do(AdvanceTransfer(id=row.id, phase=row.phase, failure=failure))
+            if row.worker not in state.view.nodes:
+                state.do(AdvanceTransfer(id=row.id, phase=row.phase))
+        elif failure := _failure(state, row):
+            state.do(AdvanceTransfer(id=row.id, phase=row.phase, failure=failure))
         elif row.phase is TransferPhase.STOPPING:
-            _stop(whatif, row)
+            _stop(state, row)
 
 
-def _stop(whatif: PassState, row: VolumeTransfer) -> None:
-    tasks = _to_stop(whatif.view, row)
-    _ask_to_stop(whatif, tasks)
+def _stop(state: PassState, row: VolumeTransfer) -> None:
+    tasks = _to_stop(state.view, row)
+    _ask_to_stop(state, tasks)
     if not tasks:
-        whatif.do(AdvanceTransfer(id=row.id, phase=row.phase))
+        state.do(AdvanceTransfer(id=row.id, phase=row.phase))
 
 
-def _stop_on_replaced(whatif: PassState, row: VolumeTransfer) -> None:
+def _stop_on_replaced(state: PassState, row: VolumeTransfer) -> None:
     """Stop the users of the old data on a lost node that returns during a restore."""
     is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
-    if is_decided and row.replaces is not None and not is_lost(whatif.view, row.replaces):
-        _ask_to_stop(whatif, tasks_using(whatif.view, row.replaces, row.names))
+    if is_decided and row.replaces is not None and not is_lost(state.view, row.replaces):
+        _ask_to_stop(state, tasks_using(state.view, row.replaces, row.names))
 
 
-def _ask_to_stop(whatif: PassState, tasks: list[Task]) -> None:
+def _ask_to_stop(state: PassState, tasks: list[Task]) -> None:
     for task in tasks:
         if task.is_live:
             reason = Reason.VOLUME_TRANSFER
-            whatif.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
 
 
 def _to_stop(view: View, row: VolumeTransfer) -> list[Task]:
@@ -67,9 +67,9 @@ def _to_stop(view: View, row: VolumeTransfer) -> list[Task]:
     return [task for task in here if task.id in found]
 
 
-def _failure(whatif: PassState, row: VolumeTransfer) -> str:
+def _failure(state: PassState, row: VolumeTransfer) -> str:
     """Return why the transfer must be given up; empty if it goes on."""
-    view = whatif.view
+    view = state.view
     for node_id in (row.source, row.target):
         if node_id not in view.nodes:
             return f"node {node_id} has left the cluster"
@@ -83,7 +83,7 @@ def _failure(whatif: PassState, row: VolumeTransfer) -> str:
     if row.phase is TransferPhase.STOPPING:
         graces = (view.spec_of(task).task.stop_grace_period_s for task in _to_stop(view, row))
         patience_ms += round(1_000 * max(graces, default=0))
-    if whatif.now_ms >= row.advanced_at_ms + patience_ms:
+    if state.now_ms >= row.advanced_at_ms + patience_ms:
         return f"it made no progress for {span(patience_ms)} while {row.phase.value}"
-    whatif.wake(row.advanced_at_ms + patience_ms)
+    state.wake(row.advanced_at_ms + patience_ms)
     return ""

@@ -26,7 +26,7 @@ class BackupSource:
         self,
         driver: Driver,
         proposals: Proposals,
-        vault: SecretEncryption,
+        encryption: SecretEncryption,
         endpoint: Endpoint,
         cluster_id: ClusterId,
         cluster_name: str,
@@ -34,7 +34,7 @@ class BackupSource:
     ) -> None:
         self._driver = driver
         self._proposals = proposals
-        self._vault = vault
+        self._encryption = encryption
         self._cluster_id = cluster_id
         self._cluster_name = cluster_name
         self._name = name
@@ -60,10 +60,10 @@ class BackupSource:
             at_ms=time.time_ns() // 1_000_000,
             manager=self._name,
             version=__version__,
-            secrets_keys=self._vault.copies_for(public_key, view),
+            secrets_keys=self._encryption.copies_for(public_key, view),
         )
         yield Chunk(codec.unstructure(contents))
-        digest, count, turns = hashlib.blake2b(digest_size=DIGEST_BYTES), 0, self._driver.hub.turns
+        digest, count, turns = hashlib.blake2b(digest_size=DIGEST_BYTES), 0, self._driver.feed.turns
         await turns.next()
         for part in view_slices(view):
             digest.update(part)

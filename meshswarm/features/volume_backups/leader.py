@@ -41,7 +41,7 @@ class BackupRunner:
     def __init__(
         self, manager: ManagerNode, reach: Callable[[NodeId], Awaitable[NodeLink]]
     ) -> None:
-        self._driver, self._feed = manager.driver, manager.driver.hub
+        self._driver, self._feed = manager.driver, manager.driver.feed
         self._propose, self._reach = manager.proposals.propose, reach
         self._turns = asyncio.Semaphore(MAX_AT_ONCE)
 

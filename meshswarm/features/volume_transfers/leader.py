@@ -32,13 +32,13 @@ class TransferReminders:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        with self._driver.hub.watching(frozenset({Table.VOLUME_TRANSFERS})) as watch:
+        with self._driver.feed.watching(frozenset({Table.VOLUME_TRANSFERS})) as watch:
             while True:
                 watch.take()
-                rows = unfinished(self._driver.hub.view)
+                rows = unfinished(self._driver.feed.view)
                 async with asyncio.TaskGroup() as group:
                     for row in rows if self._driver.core.leads else ():
-                        if row.worker and not is_lost(self._driver.hub.view, row.worker):
+                        if row.worker and not is_lost(self._driver.feed.view, row.worker):
                             group.create_task(self._remind(row.worker, row), name="reminder")
                 with suppress(TimeoutError):
                     async with asyncio.timeout(REPEAT_S if rows else None):

@@ -91,7 +91,7 @@ def test_wrong_input_stores_nothing(run, line, typed, words):
 
 
 class Manager(FakeClient):
-    """Manager `a` with its real vault. It is also its endpoint, and an agent that echoes logins."""
+    """Manager `a` with real encryption. It is also its endpoint and an agent that echoes logins."""
 
     id = "ida"
 
@@ -99,11 +99,11 @@ class Manager(FakeClient):
         super().__init__(cluster_of("a", "b", "c"))
         pair = generate()
         me = SimpleNamespace(id=pair.id, public_key=pair.public)
-        self.vault = SecretEncryption(
+        self.encryption = SecretEncryption(
             pair, lambda: (me,), lambda: self.view, self.read, self.propose, lambda: True
         )
         self._handlers = {}
-        RegistryLogins(self, lambda: self.view, self.vault, lambda: (self,))
+        RegistryLogins(self, lambda: self.view, self.encryption, lambda: (self,))
 
     def on_call(self, method, handler, roles):
         self._handlers[method] = handler
@@ -115,7 +115,7 @@ class Manager(FakeClient):
         return Reply(None, payloads)
 
     async def sealed(self, name, content, **fields):
-        made = await self.vault.seal(name, content)
+        made = await self.encryption.seal(name, content)
         return PutSecret(name=name, sealed=made.sealed, digest=made.digest, key_id=made.key_id)
 
     async def receivers(self, method):
@@ -158,7 +158,7 @@ async def test_a_secret_with_the_name_of_a_login_or_private_key_is_not_opened(na
     manager = Manager()
     await manager.propose(await manager.sealed(name, b"sesame"))
     with pytest.raises(Invalid, match="reserved"):
-        manager.vault.opened(manager.view.secrets[name])
+        manager.encryption.opened(manager.view.secrets[name])
 
 
 async def test_only_deployers_of_all_stacks_change_logins():

@@ -105,7 +105,7 @@ async def test_startup_then_ready_then_not_then_ready_again_without_a_restart(
         readiness=_file_exists(ready, failure_threshold=2),
     )
     async with running(tmp_path / "agent") as rig:
-        rig.supervisor.told(full(assignment(runs=spec("sleep", "60", probes=probes))))
+        rig.supervisor.assign(full(assignment(runs=spec("sleep", "60", probes=probes))))
         await rig.until(lambda: rig.health == [Health.STARTING])
         ready.touch()
         started.touch()
@@ -125,7 +125,7 @@ async def test_what_stops_living_is_stopped_and_reported_as_failed(tmp_path: Pat
     alive.touch()
     probes = Probes(liveness=_file_exists(alive, failure_threshold=2))
     async with running(tmp_path / "agent") as rig:
-        rig.supervisor.told(full(assignment(runs=spec("sleep", "60", probes=probes))))
+        rig.supervisor.assign(full(assignment(runs=spec("sleep", "60", probes=probes))))
         await rig.until(lambda: rig.health == [Health.STARTING, Health.HEALTHY])
         alive.unlink()
         await rig.until(lambda: rig.said[-1].state.is_terminal)
@@ -139,7 +139,7 @@ async def test_a_process_is_asked_at_its_own_port(tmp_path: Path) -> None:
     server = "import http.server as h; h.test(h.SimpleHTTPRequestHandler, port=0, bind='127.0.0.1')"
     command = (sys.executable, "-u", "-c", server)
     async with running(tmp_path / "agent") as rig:
-        rig.supervisor.told(full(assignment(runs=spec(*command))))
+        rig.supervisor.assign(full(assignment(runs=spec(*command))))
         log = root_of(tmp_path / "agent") / T1 / "stdout"
         await rig.until(lambda: log.exists() and " port " in log.read_text())
         port = int(log.read_text().split(" port ")[1].split()[0])
@@ -148,7 +148,7 @@ async def test_a_process_is_asked_at_its_own_port(tmp_path: Path) -> None:
         probes = Probes(readiness=get, liveness=tcp)
         # The probes of a second task ask the first one's server: a port is a host's.
         asker = assignment("t2", slot=2, runs=spec("sleep", "60", probes=probes))
-        rig.supervisor.told(full(assignment(runs=spec(*command)), asker))
+        rig.supervisor.assign(full(assignment(runs=spec(*command)), asker))
         await rig.until(lambda: Health.HEALTHY in rig.health)
 
 
@@ -159,6 +159,6 @@ async def test_checks_that_hang_are_ended_and_tell_so(tmp_path: Path) -> None:
             assignment(f"t{n}", slot=n, runs=spec("sleep", "60", probes=Probes(readiness=probe)))
             for n in range(1, 4)
         ]
-        rig.supervisor.told(full(*tasks))
+        rig.supervisor.assign(full(*tasks))
         await rig.until(lambda: sum(s.health is Health.NOT_READY for s in rig.said) == len(tasks))
         assert rig.said[-1].message == "its readiness probe failed: took longer than 0.05 s"

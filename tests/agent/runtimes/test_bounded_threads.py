@@ -10,21 +10,21 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from tests.support.patience import PATIENCE_S
 
 
-class Doors:
-    """Calls that wait behind a door each."""
+class Gates:
+    """Calls that wait behind a gate each."""
 
     def __init__(self) -> None:
         self.inside: list[int] = []
-        self.doors = [threading.Event() for _ in range(9)]
+        self.gates = [threading.Event() for _ in range(9)]
 
     def enter(self, number: int) -> int:
         self.inside.append(number)
-        self.doors[number].wait()
+        self.gates[number].wait()
         return number
 
     def open(self) -> None:
-        for door in self.doors:
-            door.set()
+        for gate in self.gates:
+            gate.set()
 
 
 async def until(is_so: Callable[[], bool]) -> None:
@@ -34,42 +34,42 @@ async def until(is_so: Callable[[], bool]) -> None:
 
 
 async def test_no_more_than_may_run_at_once_and_in_order() -> None:
-    doors, calls = Doors(), Calls("test", 2)
+    gates, calls = Gates(), Calls("test", 2)
     async with asyncio.TaskGroup() as group:
         for number in range(4):
-            group.create_task(calls.run(doors.enter, number), name=f"{number}")
-        await until(lambda: len(doors.inside) == 2)
-        doors.doors[1].set()
-        await until(lambda: len(doors.inside) == 3)
-        assert [0, 1, 2] == doors.inside
-        doors.open()
-    assert [0, 1, 2, 3] == doors.inside
+            group.create_task(calls.run(gates.enter, number), name=f"{number}")
+        await until(lambda: len(gates.inside) == 2)
+        gates.gates[1].set()
+        await until(lambda: len(gates.inside) == 3)
+        assert [0, 1, 2] == gates.inside
+        gates.open()
+    assert [0, 1, 2, 3] == gates.inside
 
 
 async def test_those_that_hang_make_room_until_too_many_do() -> None:
-    doors, calls = Doors(), Calls("test", 1, spare=2, stuck_s=0.01)
+    gates, calls = Gates(), Calls("test", 1, spare=2, stuck_s=0.01)
     async with asyncio.TaskGroup() as group:
         for number in range(5):
-            group.create_task(calls.run(doors.enter, number), name=f"{number}")
-        await until(lambda: len(doors.inside) == 3)
+            group.create_task(calls.run(gates.enter, number), name=f"{number}")
+        await until(lambda: len(gates.inside) == 3)
         assert 0 == calls.spare
-        doors.doors[1].set()
-        await until(lambda: len(doors.inside) == 4)
-        assert [0, 1, 2, 3] == doors.inside
-        doors.open()
+        gates.gates[1].set()
+        await until(lambda: len(gates.inside) == 4)
+        assert [0, 1, 2, 3] == gates.inside
+        gates.open()
     await until(lambda: calls.spare == 2)
 
 
 async def test_a_caller_that_goes_away_leaves_its_call_its_place() -> None:
-    doors, calls = Doors(), Calls("test", 1)
+    gates, calls = Gates(), Calls("test", 1)
     async with asyncio.TaskGroup() as group:
-        gone = group.create_task(calls.run(doors.enter, 0), name="gone")
-        await until(lambda: doors.inside == [0])
+        gone = group.create_task(calls.run(gates.enter, 0), name="gone")
+        await until(lambda: gates.inside == [0])
         gone.cancel()
-        second = group.create_task(calls.run(doors.enter, 1), name="second")
+        second = group.create_task(calls.run(gates.enter, 1), name="second")
         await asyncio.sleep(0)
-        assert [0] == doors.inside
-        doors.open()
+        assert [0] == gates.inside
+        gates.open()
         assert 1 == await second
 
 

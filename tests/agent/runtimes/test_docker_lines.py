@@ -21,16 +21,16 @@ def frames(ms: int, line: str) -> list[tuple[int, bytes]]:
     return [frame(ms, text[at : at + PIECE]) for at in range(0, len(text), PIECE)]
 
 
-def read(latest: Latest, *told: tuple[int, bytes]) -> list[tuple[int | None, str]]:
-    lines: list[LogLine] = [line for each in told for line in latest.lines(*each)]
+def read(latest: Latest, *reported: tuple[int, bytes]) -> list[tuple[int | None, str]]:
+    lines: list[LogLine] = [line for each in reported for line in latest.lines(*each)]
     return [(line.at_ms, line.text) for line in lines]
 
 
 @pytest.mark.parametrize("length", [0, 5, PIECE - 1, PIECE, PIECE + 1, 40_000, MAX_LINE])
 def test_a_line_is_whole_however_many_frames_it_has(length: int) -> None:
     line = "x" * length
-    told = [*frames(1, line), *frames(2, "next")]
-    assert [(AT_MS + 1, line), (AT_MS + 2, "next")] == read(Latest(0), *told)
+    reported = [*frames(1, line), *frames(2, "next")]
+    assert [(AT_MS + 1, line), (AT_MS + 2, "next")] == read(Latest(0), *reported)
 
 
 def test_a_line_above_the_limit_is_cut_and_nothing_is_lost() -> None:
@@ -42,12 +42,12 @@ def test_a_line_above_the_limit_is_cut_and_nothing_is_lost() -> None:
 
 def test_what_was_read_is_passed_over_wherever_reading_stopped() -> None:
     """A follower misses what is written just before the end, and reads from its last time again."""
-    told = [*frames(1, "one"), *frames(2, "y" * 40_000), *frames(3, "last")]
-    for seen in range(len(told) + 1):
+    reported = [*frames(1, "one"), *frames(2, "y" * 40_000), *frames(3, "last")]
+    for seen in range(len(reported) + 1):
         latest = Latest(0)
-        found = read(latest, *told[:seen])
+        found = read(latest, *reported[:seen])
         latest.begin_again()
-        again = [each for each in told if latest.at_ms == 0 or each[1][:24] >= _stamp(latest)]
+        again = [each for each in reported if latest.at_ms == 0 or each[1][:24] >= _stamp(latest)]
         found += read(latest, *again)
         assert ["one", "y" * 40_000, "last"] == [text for _, text in found], seen
 

@@ -15,13 +15,13 @@ ANYWHERE = "/"
 class Engine:
     """Tells of one session what it is to tell, the last of it again and again."""
 
-    def __init__(self, *told: dict[str, Any]) -> None:
-        self._told = list(told)
+    def __init__(self, *reported: dict[str, Any]) -> None:
+        self._reported = list(reported)
         self.asked = 0
 
     def look_at_exec(self, _: str) -> dict[str, Any]:
         self.asked += 1
-        return self._told.pop(0) if len(self._told) > 1 else self._told[0]
+        return self._reported.pop(0) if len(self._reported) > 1 else self._reported[0]
 
 
 @pytest.fixture(autouse=True)
@@ -41,9 +41,9 @@ def test_a_command_whose_process_the_engine_has_yet_to_note_is_killed_then() -> 
         assert child.wait(10) == -9
 
 
-@pytest.mark.parametrize("told", [_of(0, running=False), _of(0, running=False, code=0)])
-def test_a_command_that_does_not_run_is_asked_for_once(told: dict[str, Any]) -> None:
-    engine = Engine(told)
+@pytest.mark.parametrize("reported", [_of(0, running=False), _of(0, running=False, code=0)])
+def test_a_command_that_does_not_run_is_asked_for_once(reported: dict[str, Any]) -> None:
+    engine = Engine(reported)
     pipes._kill(engine, ANYWHERE, "made")  # type: ignore[arg-type]
     assert engine.asked == 1
 

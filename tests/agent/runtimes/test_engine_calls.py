@@ -30,7 +30,7 @@ async def test_what_we_do_is_not_looked_up_again_because_an_event_tells_it(
     monkeypatch.setattr(runtime, "RELIST_S", 1_000.0)
     async with Node(engine, tmp_path).running() as node:
         await node.until(lambda: node.runtime.watch.listed == 2)
-        node.supervisor.told(upsert(wanted()))
+        node.supervisor.assign(upsert(wanted()))
         await node.says(TaskState.RUNNING)
         assert 1 == engine.count("GET /containers/.*/json")
         engine.containers[NAME].end(3)
@@ -46,9 +46,9 @@ async def test_a_replica_costs_the_engine_five_calls_besides_one_for_its_image(
     async with Node(engine, tmp_path).running() as node:
         await node.until(lambda: node.runtime.watch.listed == 2)
         before = len(engine.asked)
-        node.supervisor.told(upsert(wanted()))
+        node.supervisor.assign(upsert(wanted()))
         await node.says(TaskState.RUNNING)
-        node.supervisor.told(upsert(desiring(wanted(), DesiredState.REMOVE)))
+        node.supervisor.assign(upsert(desiring(wanted(), DesiredState.REMOVE)))
         await node.until(lambda: {} == engine.containers)
     verbs = [asked.replace(f"{1:064x}", "ID") for asked in engine.asked[before:]]
     assert [
@@ -68,9 +68,9 @@ async def test_the_end_of_a_container_that_we_removed_is_no_news_however_late_it
     async with Node(engine, tmp_path).running(wanted()) as node:
         await node.says(TaskState.RUNNING)
         first = engine.containers[NAME]
-        node.supervisor.told(upsert(desiring(wanted(), DesiredState.REMOVE)))
+        node.supervisor.assign(upsert(desiring(wanted(), DesiredState.REMOVE)))
         await node.until(lambda: node.runtime.board.look(T1) is None)
         engine.tell("destroy", first)
-        node.supervisor.told(upsert(wanted("t2")))
+        node.supervisor.assign(upsert(wanted("t2")))
         await node.says(TaskState.RUNNING, task_id=T2)
     assert 1 == engine.count(f"GET /containers/{first.id}/json"), "once, when it ran"

@@ -56,7 +56,7 @@ async def test_calls_that_hang_hold_up_no_other_task(engine: FakeEngine, tmp_pat
     hanging = (wanted("t1"), wanted("t2"))
     async with Node(engine, tmp_path, parallel=2).running(*hanging) as node:
         await node.until(lambda: 2 == engine.count("POST /containers/create"))
-        node.supervisor.told(upsert(wanted("t3"), wanted("t4")))
+        node.supervisor.assign(upsert(wanted("t3"), wanted("t4")))
         await node.says(TaskState.RUNNING, task_id=TaskId("t3"))
         await node.says(TaskState.RUNNING, task_id=TaskId("t4"))
         status = await node.says(TaskState.PREPARING, Reason.RUNTIME_UNAVAILABLE)
@@ -98,7 +98,7 @@ async def test_an_engine_that_answers_nothing_is_noticed_and_its_tasks_are_given
         engine.hang_all()
         status = await node.says(TaskState.RUNNING, Reason.RUNTIME_UNAVAILABLE)
         assert "the Docker engine gave no answer within 1 s" == status.message
-        node.supervisor.told(upsert(wanted("t2")))
+        node.supervisor.assign(upsert(wanted("t2")))
         await node.says(TaskState.FAILED, Reason.RUNTIME_UNAVAILABLE)
         await node.says(TaskState.REJECTED, Reason.RUNTIME_UNAVAILABLE, T2)
         engine.release()
@@ -114,7 +114,7 @@ async def test_an_engine_that_answers_again_in_time_keeps_its_tasks(
         running = await node.says(TaskState.RUNNING)
         engine.hang_all()
         await node.says(TaskState.RUNNING, Reason.RUNTIME_UNAVAILABLE)
-        node.supervisor.told(upsert(wanted("t2")))
+        node.supervisor.assign(upsert(wanted("t2")))
         await node.says(TaskState.PREPARING, Reason.RUNTIME_UNAVAILABLE, T2)
         engine.release()
         await node.says(TaskState.RUNNING, task_id=T2)
@@ -188,7 +188,7 @@ async def test_a_refusal_has_a_reason_and_leaves_nothing(
         status = await node.says(TaskState.REJECTED, reason)
         assert message.split(": ", 1)[-1] in status.message
         gone = desiring(wanted(state=TaskState.REJECTED), DesiredState.REMOVE)
-        node.supervisor.told(upsert(gone))
+        node.supervisor.assign(upsert(gone))
         await node.until(lambda: {} == engine.containers)
 
 
@@ -199,7 +199,7 @@ async def test_errors_while_stopping_and_removing_are_tried_again(
         await node.says(TaskState.RUNNING)
         engine.fail("POST", "/kill", 500, "cannot kill", times=2)
         engine.fail("DELETE", "/containers", 500, "device or resource busy", times=2)
-        node.supervisor.told(upsert(desiring(wanted(), DesiredState.REMOVE)))
+        node.supervisor.assign(upsert(desiring(wanted(), DesiredState.REMOVE)))
         status = await node.says(TaskState.RUNNING, Reason.STOP_FAILED)
         assert "cannot kill" == status.message
         await node.says(TaskState.SHUTDOWN, Reason.STOPPED)
@@ -279,7 +279,7 @@ async def test_slow_pulls_hold_up_nobody_and_are_told(engine: FakeEngine, tmp_pa
     async with Node(engine, tmp_path).running(*slow) as node:
         status = await node.says(TaskState.PREPARING, Reason.PULLING_IMAGE)
         assert "the image slow1:1 is being pulled" == status.message
-        node.supervisor.told(upsert(wanted("t3"), wanted("t4", "quick:1")))
+        node.supervisor.assign(upsert(wanted("t3"), wanted("t4", "quick:1")))
         await node.says(TaskState.RUNNING, task_id=TaskId("t3"))
         await node.says(TaskState.RUNNING, task_id=TaskId("t4"))
         is_over.set()
@@ -327,7 +327,7 @@ async def test_a_container_that_ignores_its_signal_is_killed(
     async with Node(engine, tmp_path).running(wanted()) as node:
         await node.says(TaskState.RUNNING)
         container = engine.containers[NAME]
-        node.supervisor.told(upsert(desiring(wanted(), DesiredState.SHUTDOWN)))
+        node.supervisor.assign(upsert(desiring(wanted(), DesiredState.SHUTDOWN)))
         status = await node.says(TaskState.SHUTDOWN, Reason.STOPPED)
         assert 137 == status.exit_code
         assert ["SIGTERM", "SIGKILL"] == container.signals

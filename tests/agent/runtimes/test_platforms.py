@@ -25,7 +25,7 @@ async def test_the_platform_is_asked_for_when_pulling_and_creating(
     async with Node(engine, tmp_path).running(other) as node:
         await node.says(TaskState.RUNNING)
     assert ["/images/create", "/containers/create"] == [
-        path for path, platform in engine.wishes if platform == "linux/arm64"
+        path for path, platform in engine.asked_platforms if platform == "linux/arm64"
     ]
 
 
@@ -58,7 +58,7 @@ async def test_an_engine_too_old_to_create_for_a_platform_is_not_asked_to(
         wanted(runs=docker_task(platform="linux/amd64"))
     ) as node:
         await node.says(TaskState.RUNNING)
-    assert [] == engine.wishes
+    assert [] == engine.asked_platforms
 
 
 @pytest.mark.parametrize(

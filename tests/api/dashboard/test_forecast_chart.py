@@ -20,28 +20,28 @@ def foreseen(*nodes, **asked):
     return found, json.loads(json.dumps(outcome(found, slot_rows(found))))
 
 
-def drawn(told):
-    rows = chart.chart_of(told).rows
+def drawn(reported):
+    rows = chart.chart_of(reported).rows
     return {row.slot: (row.moves, *(kind for kind, _, _ in row.bars)) for row in rows}
 
 
 def test_a_bar_is_solid_for_as_long_as_the_service_is_out():
-    found, told = foreseen(killed=(N1.id,))
+    found, reported = foreseen(killed=(N1.id,))
     assert {
         "one.1": ("to n2", "nobody", "serves"),
         "two.1": ("to n2", "others", "serves"),
-    } == drawn(told)
+    } == drawn(reported)
     outage_ms = found.services[0].longest_outage_ms
-    assert [[0, "nobody"], [outage_ms, "serves"]] == told["rows"][0]["spans"]
-    assert f"one is away for {chart.lasting(outage_ms)}." == chart.harm(told)
+    assert [[0, "nobody"], [outage_ms, "serves"]] == reported["rows"][0]["spans"]
+    assert f"one is away for {chart.lasting(outage_ms)}." == chart.harm(reported)
 
 
 def test_tasks_without_a_place_stay_down_with_their_reason():
-    _, told = foreseen(N1, node("n2", availability=Availability.PAUSE), killed=(N1.id,))
-    assert {"one.1": ("nowhere", "nobody"), "two.1": ("nowhere", "others")} == drawn(told)
-    assert "one stays down, and two stays short." == chart.harm(told)
-    assert ("down", "1 stays down") == chart.verdict(told)
-    assert "paused" in dict(chart.chart_of(told).notes)["one.1"]
+    _, reported = foreseen(N1, node("n2", availability=Availability.PAUSE), killed=(N1.id,))
+    assert {"one.1": ("nowhere", "nobody"), "two.1": ("nowhere", "others")} == drawn(reported)
+    assert "one stays down, and two stays short." == chart.harm(reported)
+    assert ("down", "1 stays down") == chart.verdict(reported)
+    assert "paused" in dict(chart.chart_of(reported).notes)["one.1"]
 
 
 def test_a_lost_majority_is_the_verdict():
@@ -50,15 +50,16 @@ def test_a_lost_majority_is_the_verdict():
 
 
 def test_a_drained_task_serves_until_it_is_stopped():
-    _, told = foreseen(commands=(UpdateNode(node_id=N2.id, availability=Availability.DRAIN),))
-    assert {"two.2": ("to n1", "serves", "others", "serves")} == drawn(told)
-    assert ("ok", "no outage") == chart.verdict(told)
+    _, reported = foreseen(commands=(UpdateNode(node_id=N2.id, availability=Availability.DRAIN),))
+    assert {"two.2": ("to n1", "serves", "others", "serves")} == drawn(reported)
+    assert ("ok", "no outage") == chart.verdict(reported)
 
 
 def test_new_and_removed_slots_are_no_outage():
     commands = (RemoveService(service_id=ONE.id), ScaleService(service_id=TWO.id, replicas=3))
-    _, told = foreseen(commands=commands)
+    _, reported = foreseen(commands=commands)
     assert {"one.1": ("ends", "serves"), "two.3": ("to n2", "serves")} == {
-        slot: (moves.replace("n1", "n2"), *kinds) for slot, (moves, *kinds) in drawn(told).items()
+        slot: (moves.replace("n1", "n2"), *kinds)
+        for slot, (moves, *kinds) in drawn(reported).items()
     }
-    assert "" == chart.harm(told)
+    assert "" == chart.harm(reported)

@@ -64,8 +64,10 @@ def test_a_context_that_commands_do_not_find_is_named(tmp_path, capsys, monkeypa
     for folder, is_found in (("elsewhere", False), ("meshswarm", True)):
         place = [f"--config={folder}/node.toml", f"--data-dir={folder}/data"]
         assert main([*init, *place]) == 0
-        told = f"meshswarm context use {tmp_path}/{folder}/client.toml" in capsys.readouterr().err
-        assert told is not is_found
+        reported = (
+            f"meshswarm context use {tmp_path}/{folder}/client.toml" in capsys.readouterr().err
+        )
+        assert reported is not is_found
 
 
 def test_a_taken_port_is_noticed_before_anything_happens(tmp_path, capsys):

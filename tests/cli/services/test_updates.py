@@ -223,8 +223,8 @@ def test_an_update_that_fails_and_is_paused_ends_with_1_and_can_be_taken_back(
     said = capsys.readouterr().err
     assert f"error: the rollout of {WEB} is paused: 1 of 2 slots failed" in said
     assert main(["why", WEB], client.connect) == 0
-    told = capsys.readouterr().out
-    assert "the rollout of revision 2 is paused; 0 of 2 slots are healthy, 1 failed" in told
+    reported = capsys.readouterr().out
+    assert "the rollout of revision 2 is paused; 0 of 2 slots are healthy, 1 failed" in reported
     assert main(["service", "rollback", WEB], client.connect) == 0
     assert client.proposed[-1] == RollBackService(service_id=web(client).id, revision=1)
     assert client.view.rollouts[web(client).id].phase is RolloutPhase.ROLLED_BACK
@@ -313,9 +313,12 @@ def test_inspect_tells_the_rollout_and_the_kept_revisions(
     main(["service", "update", WEB, "--command", "other"], client.connect)
     capsys.readouterr()
     assert main(["service", "inspect", WEB, "-o", "json"], client.connect) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["rollout"]["phase"], told["rollout"]["stable_revision"]) == ("completed", 1)
-    assert [row["number"] for row in told["revisions"]] == [1, 2]
+    reported = json.loads(capsys.readouterr().out)
+    assert (reported["rollout"]["phase"], reported["rollout"]["stable_revision"]) == (
+        "completed",
+        1,
+    )
+    assert [row["number"] for row in reported["revisions"]] == [1, 2]
 
 
 # --- when a wait ends -----------------------------------------------------------------------------

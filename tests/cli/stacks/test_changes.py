@@ -210,8 +210,8 @@ def test_stack_rm_removes_several_stacks(client: FakeClient, capsys: Capture) ->
     assert main(["stack", "rm", "blog", "wiki"], client.connect) == 0
     assert before - 2 == len(client.view.stacks)
     assert [type(command) for command in client.proposed] == [RemoveStack, RemoveStack]
-    assert "stack blog removed" in (told := capsys.readouterr().err)
-    assert "stack wiki removed" in told
+    assert "stack blog removed" in (reported := capsys.readouterr().err)
+    assert "stack wiki removed" in reported
 
 
 @pytest.mark.parametrize(

@@ -63,13 +63,13 @@ def test_people_see_a_line_for_each_slot_and_what_ended_there(
 ) -> None:
     head, *rows = table(client, capsys, *arguments)
     assert [cell.strip() for cell in head][:3] == ["NAME", "NODE", "STATE"]
-    told = [[cell.strip() for cell in row] for row in rows]
-    assert [row[:3] for row in told] == [
+    reported = [[cell.strip() for cell in row] for row in rows]
+    assert [row[:3] for row in reported] == [
         ["shop_web.1", "n2", "running"],
         ["shop_web.2", "n2", "failed"],
         ["shop_web.3", "n1", "stopping"],
     ]
-    assert told[0][-2] == "2 ended, last: exit code 1 (4m ago)"
+    assert reported[0][-2] == "2 ended, last: exit code 1 (4m ago)"
 
 
 def test_a_lost_task_ended_with_its_node_also_when_that_is_back(

@@ -141,9 +141,9 @@ def test_a_node_that_misses_a_look_is_asked_again(client: FakeClient, capsys: Ca
 
 def test_for_programs_it_is_one_document(client: FakeClient, capsys: Capture) -> None:
     assert main(["top", "-o", "json", "--sort", "name"], client.connect) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert ["nodes", "services", "tasks"] == list(told)
-    assert told["tasks"][0]["name"] == "shop_api.1"
+    reported = json.loads(capsys.readouterr().out)
+    assert ["nodes", "services", "tasks"] == list(reported)
+    assert reported["tasks"][0]["name"] == "shop_api.1"
     assert main(["top", "-o", "name"], client.connect) == 0
     assert "shop_web.1" in capsys.readouterr().out.split()
 

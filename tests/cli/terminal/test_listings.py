@@ -199,12 +199,12 @@ def test_cluster_status_shows_who_diverged(
     client: FakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     dead = Answer(name="n3", address="n3:4747", error=Unavailable("n3 does not answer"))
-    told = [
+    reported = [
         evolve(answer, status=evolve(answer.status, differing={"n3": Index(at)}))
         for answer, at in zip(managers("n1", "n2", leader="n2"), (1024, 2048), strict=True)
         if answer.status is not None
     ]
-    client.answers = [*told, dead]
+    client.answers = [*reported, dead]
     rows = as_json(client, capsys, "cluster", "status")["nodes"]
     assert [row["diverged_at"] for row in rows] == [None, None, 2048]
     assert rows[0]["differing"] == {"n3": 1024}

@@ -168,7 +168,7 @@ def test_rows_that_left_are_told(capsys: Capture) -> None:
     def options(format_: Format) -> Options:
         return Options(connect=FakeClient(View()).connect, format=format_, color=When.NEVER)
 
-    for format_, told in (
+    for format_, reported in (
         (Format.TABLE, ["NAME", "a", "b", "c", "a is gone"]),
         (Format.JSON, ['{"name": "a"}', '{"name": "b"}', '{"name": "c"}']),
     ):
@@ -176,7 +176,7 @@ def test_rows_that_left_are_told(capsys: Capture) -> None:
         for names in (("a", "b"), ("a", "b"), ("b", "c")):
             draw(listing(*names))
         printed = lines(capsys)
-        assert told == printed[: len(told)]
+        assert reported == printed[: len(reported)]
         if format_ is Format.JSON:
             assert '{"name": "a", "removed": true}' == printed[-1]
 

@@ -111,11 +111,11 @@ def test_the_first_crash_in_a_large_service_is_told_at_once() -> None:
     lines = Lines(most=20)
     lines.after(slots("web", *["starting"] * 30))
     [*well, failed] = slots("web", *["starting"] * 29, "failed")
-    told = "web.30 failed on n1: it ended with exit code 3"
-    assert [told] == lines.after([*well, evolve(failed, failures=1)])
+    reported = "web.30 failed on n1: it ended with exit code 3"
+    assert [reported] == lines.after([*well, evolve(failed, failures=1)])
     assert [] == lines.after([*well, evolve(failed, failures=2)]), "others may follow"
     assert [] == lines.after(slots("web", *["starting"] * 30))
-    assert [told] == lines.after([*well, evolve(failed, failures=1)]), "after it was well"
+    assert [reported] == lines.after([*well, evolve(failed, failures=1)]), "after it was well"
 
 
 def test_a_crash_is_shown_before_what_only_waits() -> None:

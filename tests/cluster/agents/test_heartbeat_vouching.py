@@ -1,4 +1,4 @@
-"""Which beats a manager may vouch for: those of which the leader said that it knows."""
+"""A manager vouches only for the heartbeats that the leader has confirmed."""
 
 from meshswarm.cluster.agents.heartbeat_vouching import MAX_BEATS, MAX_REPORTS, HeartbeatVouching
 from meshswarm.ids import NodeId

@@ -64,7 +64,7 @@ class World:
             link=lambda _: self.manager,
         )
         self.relay = Relay(
-            cast(Any, SimpleNamespace(hub=SimpleNamespace(view=self.view))),
+            cast(Any, SimpleNamespace(feed=SimpleNamespace(view=self.view))),
             cast(Any, SimpleNamespace(link_to=lambda _: self.agent if here else None)),
             cast(Any, SimpleNamespace(server_of=lambda _: MANAGER.id if there else None)),
             cast(Any, endpoint),

@@ -25,16 +25,16 @@ class Reader:
     """Stands for the agent of `NODE`, and calls the feed's handlers directly."""
 
     def __init__(self):
-        self.hub = ChangeFeed(builders.view([NODE], [WEB], TASKS))
+        self.changes = ChangeFeed(builders.view([NODE], [WEB], TASKS))
         self.copy, self.handlers = routes.Routes(), {}
         add = lambda name, handler, roles: self.handlers.update({name: handler})  # noqa: E731
         endpoint = SimpleNamespace(on_stream=add, on_call=add, on_notify=add)
-        self.feed = RouteFeed(self.hub, endpoint, tuple)
+        self.feed = RouteFeed(self.changes, endpoint, tuple)
         self.chunks = self.handlers[routes.STREAM](Request(NODE, routes.STREAM))
 
     def commit(self, command):
-        applied = builders.commit(self.hub.view, command)
-        self.hub.publish(applied.view, applied.changed)
+        applied = builders.commit(self.changes.view, command)
+        self.changes.publish(applied.view, applied.changed)
 
     async def read(self):
         """Take one round, and return how many routes it had."""
@@ -44,11 +44,11 @@ class Reader:
             if chunk.body is not None:
                 self.copy = self.copy.changed(chunk.body, changes)
                 break
-        assert routes.routes_of(self.hub.view) == self.copy
+        assert routes.routes_of(self.changes.view) == self.copy
         return len(changes)
 
     async def is_confirmed(self):
-        request = Request(NODE, routes.CONFIRM, [self.hub.view.index, True])
+        request = Request(NODE, routes.CONFIRM, [self.changes.view.index, True])
         return (await self.handlers[routes.CONFIRM](request)).body
 
 
@@ -73,7 +73,7 @@ async def test_only_changed_routes_are_sent():
 async def test_routes_that_a_snapshot_lacks_are_removed():
     async with reading() as reader:
         fewer = builders.view([NODE], [WEB], TASKS[3:])
-        reader.hub.publish(evolve(fewer, index=reader.copy.index + 9), None)
+        reader.changes.publish(evolve(fewer, index=reader.copy.index + 9), None)
         assert 3 == await reader.read()
 
 

@@ -46,23 +46,23 @@ def gate(monkeypatch):
 async def test_later_entries_are_committed_while_one_is_applied(tmp_path, gate):
     async with managers(tmp_path, settings=ALWAYS) as cluster, asyncio.TaskGroup() as group:
         leader = await cluster.leads()
-        driver = leader.seat.driver
+        driver = leader.manager_node.driver
         slow = group.create_task(leader.propose(idle_service("slow")), name="slow")
         await until(lambda: gate.waiting)
         later = group.create_task(leader.propose(idle_service("later")), name="later")
         await until(lambda: driver.core.commit > gate.waiting[0])
-        assert (slow.done(), later.done(), len(driver.hub.view.services)) == (False, False, 0)
+        assert (slow.done(), later.done(), len(driver.feed.view.services)) == (False, False, 0)
         gate.is_open.set()
         assert (await slow).index < (await later).index
-        hubs = [member.seat.driver.hub for member in cluster.members]
-        await until(lambda: len({encode_view(hub.view) for hub in hubs}) == 1)
-        assert set(driver.hub.view.service_ids) == {"slow", "later"}
+        feeds = [member.manager_node.driver.feed for member in cluster.members]
+        await until(lambda: len({encode_view(feed.view) for feed in feeds}) == 1)
+        assert set(driver.feed.view.service_ids) == {"slow", "later"}
 
 
 async def test_a_manager_that_fails_meanwhile_ends_with_its_own_error(tmp_path, gate):
     async with managers(tmp_path, 1, settings=ALWAYS) as cluster:
         leader = await cluster.leads()
-        driver, error = leader.seat.driver, Corrupt("the state has diverged")
+        driver, error = leader.manager_node.driver, Corrupt("the state has diverged")
         last = driver.core.status().last_index
         await driver.applied(last)
         for data in (b"slow", b"later"):
@@ -77,12 +77,12 @@ async def test_a_manager_that_fails_meanwhile_ends_with_its_own_error(tmp_path, 
 
 
 @asynccontextmanager
-async def running(hub, finished):
+async def running(feed, finished):
     def finish(entries, results):
         finished.extend(entry.index for entry in entries)
-        hub.publish(results[-1].view, frozenset())
+        feed.publish(results[-1].view, frozenset())
 
-    thread = ApplyThread(hub, finish)
+    thread = ApplyThread(feed, finish)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(thread.run(), name="apply")
         yield thread
@@ -90,13 +90,13 @@ async def running(hub, finished):
 
 
 async def test_a_result_is_dropped_if_a_snapshot_came_meanwhile(gate):
-    hub, finished = ChangeFeed(View()), []
-    async with running(hub, finished) as thread:
+    feed, finished = ChangeFeed(View()), []
+    async with running(feed, finished) as thread:
         thread.add([Entry(Index(1), Term(1), b"slow")])
         await until(lambda: gate.waiting)
         thread.forget()
-        hub.publish(View(index=Index(7)), None)
+        feed.publish(View(index=Index(7)), None)
         thread.add([Entry(Index(8), Term(2), b"", EntryKind.NOOP)])
         gate.is_open.set()
         await until(lambda: not thread.is_busy)
-    assert (finished, hub.view.index, hub.view.term) == ([8], 8, 2)
+    assert (finished, feed.view.index, feed.view.term) == ([8], 8, 2)

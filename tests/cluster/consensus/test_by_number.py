@@ -24,9 +24,9 @@ async def test_a_removed_manager_is_told_and_stops(tmp_path: Path) -> None:
         leader = await cluster.leads()
         removed, other = [member for member in cluster.members if member is not leader]
         await removed.stop()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         change = ConfChange(ConfChangeKind.REMOVE, removed.peer.id)
-        leader.seat.driver.change_members(change)
+        leader.manager_node.driver.change_members(change)
         await leader.propose(put("without-it"))
         removed.start()
         await until(lambda: isinstance(removed.failure, ExceptionGroup))
@@ -36,7 +36,7 @@ async def test_a_removed_manager_is_told_and_stops(tmp_path: Path) -> None:
         assert "Leader" == leader.role
         again = ConfChange(ConfChangeKind.ADD_LEARNER, removed.peer.id)
         with pytest.raises(Unavailable, match="was removed and can never return"):
-            leader.seat.driver.change_members(again)
+            leader.manager_node.driver.change_members(again)
         await until(lambda: other.follows)
 
 
@@ -46,17 +46,17 @@ async def test_a_wall_clock_that_jumps_elects_nobody_and_turns_nothing_back(
     """Ticks, sessions and deadlines go by the time since boot; only log time is the wall's."""
     async with managers(tmp_path) as cluster:
         leader = await cluster.leads()
-        assert leader.seat is not None
-        before = leader.seat.driver.core.status()
+        assert leader.manager_node is not None
+        before = leader.manager_node.driver.core.status()
         clocks: list[int] = []
         for jump_ms in (0, HOUR_MS, -HOUR_MS, 0):
             for member in cluster.members:
-                assert member.seat is not None
+                assert member.manager_node is not None
                 clock = lambda jump=jump_ms: wall_ms() + jump  # noqa: E731
-                monkeypatch.setattr(member.seat.proposals, "_wall_ms", clock)
+                monkeypatch.setattr(member.manager_node.proposals, "_wall_ms", clock)
                 await member.propose(put(f"{member.name}-{len(clocks)}"))
-            clocks.append(leader.seat.driver.hub.view.clock_ms)
-        after = leader.seat.driver.core.status()
+            clocks.append(leader.manager_node.driver.feed.view.clock_ms)
+        after = leader.manager_node.driver.core.status()
         assert (before.term, before.leader) == (after.term, after.leader)
         assert clocks == sorted(clocks)
         assert clocks[-1] - clocks[1] < HOUR_MS // 2

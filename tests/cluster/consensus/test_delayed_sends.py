@@ -15,14 +15,14 @@ class World:
     def __init__(self) -> None:
         self._now = 0.0
         self._timers: list[tuple[float, Callable[[], None]]] = []
-        self.told: list[tuple[float, int]] = []
+        self.reported: list[tuple[float, int]] = []
         self.notices = DelayedSends(self._tell, self)
 
     def call_later(self, delay: float, callback: Callable[[], None]) -> None:
         self._timers.append((self._now + delay / NOTICE_S, callback))
 
     def _tell(self, news: News) -> None:
-        self.told.append((round(self._now, 3), news.commit))
+        self.reported.append((round(self._now, 3), news.commit))
 
     def commit(self, index: int) -> None:
         self.notices.look(News(Index(index), Index(index), 0))
@@ -43,11 +43,11 @@ def test_a_commit_index_is_told_once_it_waited() -> None:
     world = World()
     world.commit(1)
     world.until(0.9)
-    assert world.told == []
+    assert world.reported == []
     world.until(1)
-    assert world.told == [(1, 1)]
+    assert world.reported == [(1, 1)]
     world.until(9)
-    assert world.told == [(1, 1)], "nothing is told twice"
+    assert world.reported == [(1, 1)], "nothing is told twice"
 
 
 def test_what_came_meanwhile_waits_its_own_time() -> None:
@@ -56,7 +56,7 @@ def test_what_came_meanwhile_waits_its_own_time() -> None:
     world.until(0.5)
     world.commit(2)
     world.until(9)
-    assert world.told == [(1, 1), (2, 2)]
+    assert world.reported == [(1, 1), (2, 2)]
 
 
 def test_under_a_load_one_timer_serves_all() -> None:
@@ -65,8 +65,8 @@ def test_under_a_load_one_timer_serves_all() -> None:
         world.commit(index)
         world.until(index / 10)
     world.until(20)
-    assert len(world.told) <= 11
-    assert world.told[-1][1] == 100
+    assert len(world.reported) <= 11
+    assert world.reported[-1][1] == 100
 
 
 def test_what_was_seen_before_is_no_news() -> None:
@@ -75,7 +75,7 @@ def test_what_was_seen_before_is_no_news() -> None:
     world.until(2)
     world.commit(5)
     world.until(9)
-    assert world.told == [(1, 5)]
+    assert world.reported == [(1, 5)]
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_another_end_of_the_log_is_news_too(before: int, after: int) -> None:
     world.until(2)
     world.append(5, after)
     world.until(9)
-    assert world.told == [(1, 5), (3, 5)]
+    assert world.reported == [(1, 5), (3, 5)]
 
 
 def test_telling_one_index_may_find_a_newer_one() -> None:
@@ -108,4 +108,4 @@ def test_telling_one_index_may_find_a_newer_one() -> None:
 
     world.notices._tell = tell_and_commit
     world.until(9)
-    assert world.told == [(1, 1), (2, 2)]
+    assert world.reported == [(1, 1), (2, 2)]

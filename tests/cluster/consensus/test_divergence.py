@@ -62,7 +62,7 @@ def _history(length: int, *, replicas_at: dict[int, int] | None = None) -> list[
 HISTORY = _history(3 * WINDOW)
 
 
-def _told(history: Sequence[Applied], start: int = 0) -> tuple[list[Fingerprint], list[Index]]:
+def _reported(history: Sequence[Applied], start: int = 0) -> tuple[list[Fingerprint], list[Index]]:
     """The windows' fingerprints, and where a whole state was due, from entry `start` + 1 on."""
     windows, states = list[Fingerprint](), list[Index]()
     first = history[start - 1].view if start else View()
@@ -75,23 +75,23 @@ def _told(history: Sequence[Applied], start: int = 0) -> tuple[list[Fingerprint]
 
 
 def test_every_window_has_a_fingerprint_and_every_minute_a_state() -> None:
-    windows, states = _told(HISTORY)
+    windows, states = _reported(HISTORY)
     assert [WINDOW, 2 * WINDOW, 3 * WINDOW] == [window.index for window in windows]
     assert 3 == len({window.digest for window in windows})
     assert list(range(60, 3 * WINDOW + 1, 60)) == states
 
 
 def test_a_windows_fingerprint_is_that_of_earlier_commits() -> None:
-    assert _told(HISTORY)[0][0].digest.hex() == "f11c84c89274ac60b0d2cb20746397e5"
+    assert _reported(HISTORY)[0][0].digest.hex() == "f11c84c89274ac60b0d2cb20746397e5"
 
 
 @given(st.integers(0, 3 * WINDOW))
 def test_whoever_starts_anywhere_tells_the_same_from_the_next_window_on(start: int) -> None:
-    windows, states = _told(HISTORY)
+    windows, states = _reported(HISTORY)
     assert (
         [window for window in windows if window.index - WINDOW >= start],
         [index for index in states if index > start],
-    ) == _told(HISTORY, start)
+    ) == _reported(HISTORY, start)
 
 
 @pytest.mark.parametrize("start", [0, 59, 60, 119, 120, 121])
@@ -100,19 +100,19 @@ def test_a_large_state_is_compared_less_often_and_at_the_same_entries(monkeypatc
     tasks = Map({"t1": task(service("web"))})
     history = [evolve(one, view=evolve(one.view, tasks=tasks)) for one in HISTORY]
     expected = [index for index in range(120, 3 * WINDOW + 1, 120) if index > start]
-    assert _told(history, start)[1] == expected
+    assert _reported(history, start)[1] == expected
 
 
 @pytest.mark.parametrize("index", [SAMPLED_EVERY, WINDOW])
 def test_another_row_in_a_sampled_entry_shows(index: int) -> None:
-    windows, _ = _told(HISTORY)
-    others, _ = _told(_history(3 * WINDOW, replicas_at={index: 5}))
+    windows, _ = _reported(HISTORY)
+    others, _ = _reported(_history(3 * WINDOW, replicas_at={index: 5}))
     assert windows[0] != others[0]
 
 
 def test_another_outcome_of_any_entry_shows() -> None:
-    windows, _ = _told(HISTORY)
-    others, _ = _told(_history(3 * WINDOW, replicas_at={5: 1_000_000}))  # too many: refused
+    windows, _ = _reported(HISTORY)
+    others, _ = _reported(_history(3 * WINDOW, replicas_at={5: 1_000_000}))  # too many: refused
     assert windows[0] != others[0]
     assert windows[1:] == others[1:]
 
@@ -183,7 +183,7 @@ OFTEN = evolve(FAST, state_every_ms=50)
 
 
 async def _put(manager: Manager, name: str) -> None:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     await manager.propose(idle_service(name))
 
 
@@ -203,11 +203,11 @@ async def test_a_manager_that_diverged_stops_says_what_to_do_and_is_rebuilt(
         leader = await cluster.leads()
         victim, witness = (member for member in cluster.members if member is not leader)
         await _put(leader, "kept")
-        assert victim.seat is not None
-        hub = victim.seat.driver.hub
-        await until(lambda: bool(hub.view.services))
-        hub.view = _spoilt(hub.view)
-        await _put_until(leader, lambda: victim.seat is None)
+        assert victim.manager_node is not None
+        feed = victim.manager_node.driver.feed
+        await until(lambda: bool(feed.view.services))
+        feed.view = _spoilt(feed.view)
+        await _put_until(leader, lambda: victim.manager_node is None)
         assert "the managers' states differ" in caplog.text
         directory = tmp_path / victim.name
         assert "up to entry" in (read_note(directory) or "")
@@ -215,8 +215,8 @@ async def test_a_manager_that_diverged_stops_says_what_to_do_and_is_rebuilt(
         assert (False, read_note(directory)) == (report.is_sound, report.diverged)
         assert "start the node again" in report.advice[1]
         for other in (leader, witness):
-            assert other.seat is not None
-            status = other.seat.status()
+            assert other.manager_node is not None
+            status = other.manager_node.status()
             differing = status["differing"]
             assert isinstance(differing, dict)
             assert [victim.name] == list(differing)
@@ -227,15 +227,15 @@ async def test_a_manager_that_diverged_stops_says_what_to_do_and_is_rebuilt(
         directory.rename(tmp_path / "kept for a bug report")
         victim.start()
         await until(lambda: victim.follows)
-        assert victim.seat is not None
+        assert victim.manager_node is not None
         view = await victim.read()
         assert {"kept", "without it"} <= set(view.service_ids)
         await _put_until(leader, lambda: not _differing(leader) and not _differing(witness))
 
 
 def _differing(manager: Manager) -> dict[NodeId, Index]:
-    assert manager.seat is not None
-    return manager.seat.divergence.differing
+    assert manager.manager_node is not None
+    return manager.manager_node.divergence.differing
 
 
 async def _refuses_to_start(victim: Manager) -> None:
@@ -254,10 +254,10 @@ async def test_where_only_two_differ_nobody_stops_and_both_say_so(
         leader = await cluster.leads()
         other = next(member for member in cluster.members if member is not leader)
         await _put(leader, "one")
-        assert other.seat is not None
-        hub = other.seat.driver.hub
-        await until(lambda: bool(hub.view.services))
-        hub.view = _spoilt(hub.view)
+        assert other.manager_node is not None
+        feed = other.manager_node.driver.feed
+        await until(lambda: bool(feed.view.services))
+        feed.view = _spoilt(feed.view)
         with caplog.at_level(logging.ERROR):
             await _put_until(leader, lambda: bool(_differing(leader) and _differing(other)))
         assert "no majority agrees" in caplog.text
@@ -268,7 +268,7 @@ async def test_where_only_two_differ_nobody_stops_and_both_say_so(
 async def test_the_view_of_a_fingerprint_is_not_kept(tmp_path: Path) -> None:
     driver, endpoint = Mock(), Mock()
     driver.core.status.return_value.conf.voters = {A, B}
-    driver.hub = ChangeFeed(View())
+    driver.feed = ChangeFeed(View())
     view = commit(View(), PutService(spec=service_spec("web", replicas=3)), at_ms=1).view
     references = sys.getrefcount(view)
     divergence = Divergence(driver, endpoint, lambda: [Mock(id=B)], tmp_path)

@@ -26,9 +26,9 @@ def _view(index: int = 0) -> View:
 
 
 def test_what_was_foreseen_is_what_comes_to_pass() -> None:
-    foresight, view, entry = EarlyApply(), _view(), _entry(1, b"first")
-    foresight.look(view, [entry])
-    applied = foresight.apply(view, entry)
+    early, view, entry = EarlyApply(), _view(), _entry(1, b"first")
+    early.look(view, [entry])
+    applied = early.apply(view, entry)
     plain = apply(view, index=entry.index, term=entry.term, data=entry.data)
     assert plain.outcome == applied.outcome
     assert plain.changed == applied.changed
@@ -37,19 +37,19 @@ def test_what_was_foreseen_is_what_comes_to_pass() -> None:
 
 
 def test_an_entry_that_took_another_ones_place_is_applied_itself() -> None:
-    foresight, view = EarlyApply(), _view()
-    foresight.look(view, [_entry(1, b"of a leader that was deposed")])
+    early, view = EarlyApply(), _view()
+    early.look(view, [_entry(1, b"of a leader that was deposed")])
     other = _entry(1, b"of its successor", term=2)
-    assert b"of its successor" == _config(foresight.apply(view, other).view)
+    assert b"of its successor" == _config(early.apply(view, other).view)
 
 
 def test_what_was_foreseen_of_another_view_does_not_count() -> None:
-    foresight, entry = EarlyApply(), _entry(2, b"second")
-    foresight.look(_view(1), [entry])
-    installed = foresight.apply(_view(), _entry(1, b"first")).view  # as from a leader's snapshot
+    early, entry = EarlyApply(), _entry(2, b"second")
+    early.look(_view(1), [entry])
+    installed = early.apply(_view(), _entry(1, b"first")).view  # as from a leader's snapshot
     assert Version(1) == installed.configs["c"].version
-    foresight.look(_view(1), [entry])
-    applied = foresight.apply(installed, entry)
+    early.look(_view(1), [entry])
+    applied = early.apply(installed, entry)
     assert 1_000 == applied.view.configs["c"].created_at_ms, "the row was there already"
 
 
@@ -61,12 +61,12 @@ def test_each_entry_is_worked_out_once(monkeypatch: pytest.MonkeyPatch) -> None:
         return apply(view, index=index, term=term, data=data)
 
     monkeypatch.setattr("meshswarm.cluster.consensus.early_apply.apply", counting)
-    foresight, view, entry = EarlyApply(), _view(), _entry(1, b"x")
-    foresight.look(view, [entry])
-    view = foresight.apply(view, entry).view
-    foresight.look(view, [_entry(2, b"two that were"), _entry(3, b"appended together")])
-    foresight.look(view, [_entry(3, b"behind one that is waited for")])
-    foresight.look(view, [Entry(Index(2), Term(1), b"", EntryKind.CONF_CHANGE)])
+    early, view, entry = EarlyApply(), _view(), _entry(1, b"x")
+    early.look(view, [entry])
+    view = early.apply(view, entry).view
+    early.look(view, [_entry(2, b"two that were"), _entry(3, b"appended together")])
+    early.look(view, [_entry(3, b"behind one that is waited for")])
+    early.look(view, [Entry(Index(2), Term(1), b"", EntryKind.CONF_CHANGE)])
     assert [1] == worked_out
-    foresight.apply(view, _entry(2, b"y"))
+    early.apply(view, _entry(2, b"y"))
     assert [1, 2] == worked_out

@@ -40,24 +40,24 @@ async def _led(
 
 
 async def _propose(manager: Manager, name: str) -> None:
-    assert manager.seat is not None
-    await manager.seat.proposals.propose(_put(name))
+    assert manager.manager_node is not None
+    await manager.manager_node.proposals.propose(_put(name))
 
 
 def _sick(manager: Manager) -> SickDisk:
-    assert manager.seat is not None
-    return SickDisk(manager.seat._journal)
+    assert manager.manager_node is not None
+    return SickDisk(manager.manager_node._journal)
 
 
 async def _holds(manager: Manager, *names: str) -> bool:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     view = await manager.read()
     return set(names) == set(view.service_ids)
 
 
 def _unfit_because(manager: Manager) -> str | None:
-    assert manager.seat is not None
-    return manager.seat.driver.abdication.unfit_because
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.fitness.unfit_because
 
 
 # --- a disk that hangs ----------------------------------------------------------------------------
@@ -117,14 +117,14 @@ async def test_a_follower_whose_disk_is_full_acknowledges_nothing_and_grants_no_
 ) -> None:
     async with _led(tmp_path, evolve(FAST, proposal_timeout_s=1.0)) as (_, leader, others):
         full, third = others
-        assert leader.seat is not None
-        assert full.seat is not None
+        assert leader.manager_node is not None
+        assert full.manager_node is not None
         disk = _sick(full)
         disk.fill()
         for number in range(3):
             await _propose(leader, f"s{number}")
         await until(lambda: _unfit_because(full) == "its disk is full")
-        status = leader.seat.driver.core.status()
+        status = leader.manager_node.driver.core.status()
         lag = next(status.last_index - p.match for p in status.peers if p.id == full.keys.id)
         assert lag > 0, "what does not fit is not acknowledged"
         await leader.stop()
@@ -160,7 +160,7 @@ async def test_all_disks_full_refuse_writes_and_recover_without_anyones_help(
 
 
 async def _view(manager: Manager) -> list[str]:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     return sorted((await manager.read()).service_ids)
 
 
@@ -168,8 +168,8 @@ async def test_a_leader_short_of_room_hands_over_to_one_that_has_some(tmp_path: 
     async with _led(tmp_path) as (cluster, leader, others):
         crowded, roomy = others
         for member in (leader, crowded):
-            assert member.seat is not None
-            member.seat._journal.disk._ask_free_bytes = lambda _: -1
+            assert member.manager_node is not None
+            member.manager_node._journal.disk._ask_free_bytes = lambda _: -1
         await until(lambda: cluster.leader is roomy)
         await _propose(leader, "where there is room")
 
@@ -179,24 +179,28 @@ async def test_where_no_disk_has_room_the_leader_stays_and_refuses_writes(
 ) -> None:
     async with _led(tmp_path, evolve(FAST, proposal_timeout_s=0.5)) as (cluster, leader, others):
         del leader, others
-        seats = [member.seat for member in cluster.members if member.seat]
-        for seat in seats:
-            seat._journal.disk._ask_free_bytes = lambda _: -1
-        await until(lambda: not any(seat._heard._with_room for seat in seats))
+        manager_nodes = [member.manager_node for member in cluster.members if member.manager_node]
+        for manager_node in manager_nodes:
+            manager_node._journal.disk._ask_free_bytes = lambda _: -1
+        await until(
+            lambda: not any(manager_node._heard._with_room for manager_node in manager_nodes)
+        )
         # Before that was known it may have been handed over, and may be under way still.
-        await until(lambda: all(s.driver.core.status().transferee is None for s in seats))
-        told = ""
+        await until(lambda: all(s.driver.core.status().transferee is None for s in manager_nodes))
+        reported = ""
         async with asyncio.timeout(PATIENCE_S):
-            while "nearly full" not in told:  # or there is no leader just then: the host is busy
+            while (
+                "nearly full" not in reported
+            ):  # or there is no leader just then: the host is busy
                 with pytest.raises(Unavailable) as refused:
                     await _propose(await cluster.leads(), "refused")
-                told = refused.value.message
+                reported = refused.value.message
         for member in cluster.members:
             with pytest.raises(NoRoom):
                 await _propose(member, "refused by a follower's leader, too")
-        assert re.match(r"manager n[123] takes no writes: its disk is nearly full: ", told)
-        assert f"are free in {tmp_path}/n" in told
-        assert told.endswith(" MiB are needed")
+        assert re.match(r"manager n[123] takes no writes: its disk is nearly full: ", reported)
+        assert f"are free in {tmp_path}/n" in reported
+        assert reported.endswith(" MiB are needed")
         assert await _holds(await cluster.leads(), "before")
 
 
@@ -205,7 +209,7 @@ async def test_a_leader_that_cannot_write_tries_on_and_says_so_now_and_then(
 ) -> None:
     async with managers(tmp_path, count=1) as cluster:
         leader = await cluster.leads()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         tried = 0
 
         async def refuse(_: Command) -> Outcome:
@@ -213,7 +217,7 @@ async def test_a_leader_that_cannot_write_tries_on_and_says_so_now_and_then(
             tried += 1
             raise Unavailable("the leader's disk is nearly full: it takes no writes")
 
-        leader.seat.proposals.append_own = refuse  # type: ignore[assignment, method-assign]
+        leader.manager_node.proposals.append_own = refuse  # type: ignore[assignment, method-assign]
         task = TaskSpec(runtime=RuntimeKind.PROCESS, command=("sleep", "9"))
         put = PutService(spec=ServiceSpec(name="wanted", replicas=1, task=task))
         await leader.propose(put)
@@ -230,7 +234,7 @@ async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Pa
         disk = _sick(victim)
         disk.break_()
         await _propose(leader, "after")
-        await until(lambda: victim.seat is None)
+        await until(lambda: victim.manager_node is None)
         assert 1 == disk.commits_tried
         failures = victim.failure
         assert isinstance(failures, ExceptionGroup | Corrupt)
@@ -252,7 +256,7 @@ class _Leading:
         self.core = self.script._world.nodes[NodeId("a")].running
         self.disk = DiskWatch(tmp_path, min_free_bytes)
         self.said: list[str] = []
-        self.abdication = LeaderFitness(
+        self.fitness = LeaderFitness(
             self.core,
             self.disk,
             ClusterSettings(),
@@ -275,7 +279,7 @@ def test_a_loop_stuck_for_two_election_timeouts_leads_no_longer(
     tmp_path: Path, lag_s: float, leads: bool
 ) -> None:
     leading = _Leading(tmp_path)
-    leading.abdication.look(lag_s)
+    leading.fitness.look(lag_s)
     assert leads == leading.leads
     assert leading.core.status().is_fit, "it may be elected again"
 
@@ -289,22 +293,22 @@ def test_a_disk_is_warned_of_before_it_costs_the_leadership(
     with leading.disk.working:
         for now in (100.4, 100.6, 101.0):
             clock["now"] = now
-            leading.abdication.look(0.0)
+            leading.fitness.look(0.0)
         assert ["the disk has been at one write for 0.6 s"] == leading.said
         assert leading.leads
         clock["now"] = 101.1
-        leading.abdication.look(0.0)
+        leading.fitness.look(0.0)
     assert not leading.leads
     assert not leading.core.status().is_fit
-    leading.abdication.look(0.0)
+    leading.fitness.look(0.0)
     assert leading.core.status().is_fit
 
 
 def test_a_leader_on_a_full_disk_makes_no_way_for_who_is_recovering(tmp_path: Path) -> None:
     leading = _Leading(tmp_path, min_free_bytes=1 << 62)
     leading.run("propose a x", "settle", "crash b", "crash c", "wipe b", "restart b", "run 3")
-    leading.abdication.look(0.0)
+    leading.fitness.look(0.0)
     assert [] == leading.said
     leading.run("restart c", "run 20")
-    leading.abdication.look(0.0)
+    leading.fitness.look(0.0)
     assert ["the disk is nearly full: handing leadership over to b"] == leading.said

@@ -21,9 +21,9 @@ SHORT = evolve(FAST, proposal_timeout_s=1.0)
 async def _submit(
     manager: Manager, command: Command, request: Request | None = None
 ) -> Outcome | Unavailable:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     try:
-        return await manager.seat.proposals.submit(encode_command(command), request, "test")
+        return await manager.manager_node.proposals.submit(encode_command(command), request, "test")
     except Unavailable as error:
         return error
 
@@ -35,11 +35,11 @@ async def test_what_a_leader_without_a_quorum_appended_ends_unknown(tmp_path: Pa
             if other is not leader:
                 await other.stop()
         assert "Leader" == leader.role, "it does not know yet"
-        assert leader.seat is not None
-        term = leader.seat.driver.core.status().term
-        told = await _submit(leader, idle_service("pending"))
-        assert isinstance(told, OutcomeUnknown)
-        assert term == leader.seat.driver.core.status().term
+        assert leader.manager_node is not None
+        term = leader.manager_node.driver.core.status().term
+        reported = await _submit(leader, idle_service("pending"))
+        assert isinstance(reported, OutcomeUnknown)
+        assert term == leader.manager_node.driver.core.status().term
         assert "Leader" != leader.role
 
 
@@ -56,15 +56,15 @@ async def test_a_later_refusal_does_not_make_an_unknown_outcome_a_failure(
             taken.set()
             await asyncio.Event().wait()
 
-        assert leader.seat is not None
-        leader.seat.proposals.append = never  # type: ignore[assignment, method-assign]
+        assert leader.manager_node is not None
+        leader.manager_node.proposals.append = never  # type: ignore[assignment, method-assign]
         async with asyncio.TaskGroup() as tasks:
             request = Request(client=ClientId("c"), sequence=1)
-            told = tasks.create_task(_submit(asked, idle_service("named"), request), name="ask")
+            reported = tasks.create_task(_submit(asked, idle_service("named"), request), name="ask")
             await taken.wait()
             await third.stop()
             await leader.stop()
-        assert isinstance(told.result(), OutcomeUnknown)
+        assert isinstance(reported.result(), OutcomeUnknown)
 
 
 async def test_what_was_never_sent_is_told_as_not_done(tmp_path: Path) -> None:
@@ -75,9 +75,9 @@ async def test_what_was_never_sent_is_told_as_not_done(tmp_path: Path) -> None:
             if other is not alone:
                 await other.stop()
         await until(lambda: "Disconnected" == alone.role)
-        told = await _submit(alone, idle_service("never"))
-        assert isinstance(told, Unavailable)
-        assert not isinstance(told, OutcomeUnknown)
+        reported = await _submit(alone, idle_service("never"))
+        assert isinstance(reported, Unavailable)
+        assert not isinstance(reported, OutcomeUnknown)
 
 
 async def test_a_request_repeated_on_the_new_leader_is_carried_out_once(
@@ -94,7 +94,7 @@ async def test_a_request_repeated_on_the_new_leader_is_carried_out_once(
         assert isinstance(first, Outcome)
         assert isinstance(again, Outcome)
         assert codec.encode(first) == codec.encode(again)
-        assert heir.seat is not None
+        assert heir.manager_node is not None
         view = await heir.read()
         assert [1] == [service.revision for service in view.sorted_services()]
 
@@ -105,16 +105,16 @@ async def test_an_entry_that_another_leader_replaced_was_surely_not_done(
     """The one certain "no": another term's entry stands at that index. So it is proposed anew."""
     async with managers(tmp_path, settings=evolve(FAST, proposal_timeout_s=10.0)) as cluster:
         leader = await cluster.leads()
-        seat = leader.seat
-        assert seat is not None
+        manager_node = leader.manager_node
+        assert manager_node is not None
         others = [member for member in cluster.members if member is not leader]
-        sent = seat.driver._send
-        seat.driver._send = lambda message: True  # its appends go nowhere
+        sent = manager_node.driver._send
+        manager_node.driver._send = lambda message: True  # its appends go nowhere
         async with asyncio.TaskGroup() as tasks:
-            told = tasks.create_task(_submit(leader, idle_service("replaced")), name="ask")
+            reported = tasks.create_task(_submit(leader, idle_service("replaced")), name="ask")
             await until(lambda: any("Leader" == other.role for other in others))
-            seat.driver._send = sent
-        outcome = told.result()
+            manager_node.driver._send = sent
+        outcome = reported.result()
         assert isinstance(outcome, Outcome)
         view = await leader.read()
         assert view.service_named("replaced") is not None
@@ -125,9 +125,9 @@ async def test_a_new_leader_and_a_deadline_at_the_same_moment_end_nobody(tmp_pat
     async with managers(tmp_path) as cluster:
         leader = await cluster.leads()
         follower = next(member for member in cluster.members if member is not leader)
-        assert follower.seat is not None
+        assert follower.manager_node is not None
         with pytest.raises(TimeoutError):
-            await _ask_until_a_leader_comes_too_late(follower.seat.proposals)
+            await _ask_until_a_leader_comes_too_late(follower.manager_node.proposals)
 
 
 async def _ask_until_a_leader_comes_too_late(proposals: Proposals) -> None:
@@ -143,8 +143,8 @@ async def _ask_until_a_leader_comes_too_late(proposals: Proposals) -> None:
 async def test_a_read_that_is_given_up_as_it_is_confirmed_harms_nobody(tmp_path: Path) -> None:
     async with managers(tmp_path, count=1) as cluster:
         leader = await cluster.leads()
-        assert leader.seat is not None
-        driver = leader.seat.driver
+        assert leader.manager_node is not None
+        driver = leader.manager_node.driver
         assert await driver.confirmed_index() > 0
         async with asyncio.TaskGroup() as tasks:
             reading = tasks.create_task(driver.confirmed_index(), name="read")

@@ -26,11 +26,13 @@ async def test_what_no_majority_confirms_is_given_up(tmp_path: Path) -> None:
         for member in cluster.members:
             if member is not leader:
                 await member.stop()
-        seat = leader.seat
-        assert seat is not None
+        manager_node = leader.manager_node
+        assert manager_node is not None
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(_raises(OutcomeUnknown, seat.proposals.submit(COMMAND, None, "test")))
-            tasks.create_task(_raises(Unavailable, seat.proposals.read()))
+            tasks.create_task(
+                _raises(OutcomeUnknown, manager_node.proposals.submit(COMMAND, None, "test"))
+            )
+            tasks.create_task(_raises(Unavailable, manager_node.proposals.read()))
 
 
 async def _raises(kind: type[Unavailable], work: Awaitable[object]) -> None:
@@ -44,18 +46,20 @@ async def test_whose_entry_another_leader_replaced_is_told_so_when_its_place_is_
 ) -> None:
     async with managers(tmp_path, count=1) as cluster:
         leader = await cluster.leads()
-        seat = leader.seat
-        assert seat is not None
-        told: list[Outcome | Unavailable] = []
-        await _lost_at_the_next_index(seat, told)
-        await seat.proposals.submit(COMMAND, None, "test")
-        assert [type(one) for one in told] == [OutcomeUnknown]
+        manager_node = leader.manager_node
+        assert manager_node is not None
+        reported: list[Outcome | Unavailable] = []
+        await _lost_at_the_next_index(manager_node, reported)
+        await manager_node.proposals.submit(COMMAND, None, "test")
+        assert [type(one) for one in reported] == [OutcomeUnknown]
 
 
-async def _lost_at_the_next_index(seat: ManagerNode, told: list[Outcome | Unavailable]) -> None:
+async def _lost_at_the_next_index(
+    manager_node: ManagerNode, reported: list[Outcome | Unavailable]
+) -> None:
     """As if this manager had led before, and lost what it had appended where its log ends now."""
-    status = seat.driver.core.status()
-    await seat.driver.applied(status.last_index)
+    status = manager_node.driver.core.status()
+    await manager_node.driver.applied(status.last_index)
     lost = Index(status.last_index + 1)
     now_s = asyncio.get_running_loop().time()
-    seat.driver._waiting[lost] = (Term(status.term - 1), told.append, now_s)
+    manager_node.driver._waiting[lost] = (Term(status.term - 1), reported.append, now_s)

@@ -81,9 +81,9 @@ def arrived(message: Message) -> tuple[list[Any], tuple[bytes, ...]]:
     """Body and payloads as the receiver's mesh gives them."""
     body, payloads = wire.pack(message)
     frames = encode(Type.NOTIFY, 1, 1, 0, wire.KIND, body, payloads, DEFAULT_LIMITS)
-    told = decode(frames, DEFAULT_LIMITS)
-    assert isinstance(told.body, list)
-    return told.body, told.payloads
+    reported = decode(frames, DEFAULT_LIMITS)
+    assert isinstance(reported.body, list)
+    return reported.body, reported.payloads
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)

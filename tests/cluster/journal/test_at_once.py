@@ -104,15 +104,15 @@ async def test_nobody_is_told_of_a_write_that_failed(tmp_path: Path) -> None:
     journal = await _begun(tmp_path)
     disk = SickDisk(journal)
     quick(journal)
-    told = list[str]()
-    done = partial(told.append, "done")
+    reported = list[str]()
+    done = partial(reported.append, "done")
     disk.fill()
     assert not journal.write_at_once(_small(3), done)
     disk.heal()
     disk.break_()
     with pytest.raises(Corrupt):
         journal.write_at_once(_small(3), done)
-    assert [] == told
+    assert [] == reported
     await journal.close()
 
 

@@ -273,7 +273,7 @@ def test_the_command_prints_the_report_and_exits_with_0(left: Path, capsys: Capt
     assert "entries       6..12, the last of term 3" in lines
     assert "what to do    nothing: the journal is sound" == lines[-1]
     assert 0 == main(["journal", "check", str(left), "-o", "json"])
-    told = json.loads(capsys.readouterr().out)
+    reported = json.loads(capsys.readouterr().out)
     expected: dict[str, object] = {
         "sound": True,
         "term": 3,
@@ -284,8 +284,8 @@ def test_the_command_prints_the_report_and_exits_with_0(left: Path, capsys: Capt
         "faults": [],
         "used_by_pid": None,
     }
-    assert expected == {key: told[key] for key in expected}
-    assert told["snapshots"][0]["name"] == "snapshot-8-2"
+    assert expected == {key: reported[key] for key in expected}
+    assert reported["snapshots"][0]["name"] == "snapshot-8-2"
 
 
 def test_the_command_exits_by_what_it_found(left: Path, capsys: Capture) -> None:
@@ -293,8 +293,8 @@ def test_the_command_exits_by_what_it_found(left: Path, capsys: Capture) -> None
     (left / "journal.mark").unlink()
     assert 1 == main(["journal", "check", str(left), "-o", "json"])
     out, err = capsys.readouterr()
-    told = json.loads(out)
-    assert (False, ["journal.mark is missing"]) == (told["sound"], told["faults"])
+    reported = json.loads(out)
+    assert (False, ["journal.mark is missing"]) == (reported["sound"], reported["faults"])
     assert "the journal is damaged" in err
     assert 1 == main(["journal", "check", str(left)])
     assert "damaged       journal.mark is missing" in capsys.readouterr().out

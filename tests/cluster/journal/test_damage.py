@@ -124,14 +124,14 @@ def test_a_flipped_bit_is_harmless_or_found(
         offset = int(where * len(data))
         data[offset] ^= 1 << bit
         path.write_bytes(data)
-        told = inspect(directory)
+        reported = inspect(directory)
         recovered = reopened(directory)
         if recovered.damage is None:
             assert recovered.hard_state == old.hard_state
             assert holds(recovered, old)
         else:
             assert is_recovering(recovered, old.hard_state)
-            assert told.faults
+            assert reported.faults
         again = reopened(directory)
         assert again.damage == recovered.damage
         assert again.hard_state == recovered.hard_state

@@ -122,7 +122,7 @@ async def test_an_old_key_is_replaced(tmp_path: Path) -> None:
 async def register(cluster: Managers) -> None:
     """Do what the managers' agents do."""
     leader = await cluster.leads()
-    assert leader.seat is not None
+    assert leader.manager_node is not None
     for member in cluster.members:
         command = RegisterNode(
             node_id=member.keys.id,
@@ -137,8 +137,8 @@ async def register(cluster: Managers) -> None:
 
 
 def needed(manager: Manager) -> str | None:
-    assert manager.seat is not None
-    return manager.seat.protection.needs_key
+    assert manager.manager_node is not None
+    return manager.manager_node.protection.needs_key
 
 
 def opens(tmp_path: Path, manager: Manager, unlock_key: bytes | None) -> bool:
@@ -153,8 +153,8 @@ async def test_a_key_is_replaced_only_if_the_cluster_is_locked(
     async with managers(tmp_path, 1, clients=(OPS_PEER,)) as cluster:
         await register(cluster)
         assert 6 == await cluster.command("cluster", "lock", "--rotate")
-        told = capsys.readouterr()
-        assert ("", True) == (told.out, "the cluster is not locked" in told.err)
+        reported = capsys.readouterr()
+        assert ("", True) == (reported.out, "the cluster is not locked" in reported.err)
         (manager,) = cluster.members
         assert not (await manager.read()).cluster_locks
 
@@ -193,9 +193,9 @@ async def test_a_manager_that_was_away_gets_the_unlock_key_from_the_others(
         await away.stop()
         monkeypatch.setattr("meshswarm.cli.cluster.lock.FOLLOW_S", 3.0)
         assert 0 == await cluster.command("cluster", "lock")
-        told = capsys.readouterr()
-        assert "n3 did not answer, and may not be locked yet" in told.err
-        (line,) = re.findall("msk1-.*", told.out)
+        reported = capsys.readouterr()
+        assert "n3 did not answer, and may not be locked yet" in reported.err
+        (line,) = re.findall("msk1-.*", reported.out)
         unlock_key = decode(UNLOCK_KEY, line)
         await until(lambda: needed(first) == needed(second) == key_id_of(unlock_key))
         for manager in (first, second):
@@ -206,11 +206,11 @@ async def test_a_manager_that_was_away_gets_the_unlock_key_from_the_others(
             assert not opens(tmp_path, manager, bytes(32))
         assert opens(tmp_path, away, None)
         away.start()
-        await until(lambda: away.seat is not None and needed(away) == key_id_of(unlock_key))
+        await until(lambda: away.manager_node is not None and needed(away) == key_id_of(unlock_key))
         assert not opens(tmp_path, away, None)
 
         leader = await cluster.leads()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(UnlockCluster())
         await until(lambda: {None} == {needed(manager) for manager in cluster.members})
         assert all(opens(tmp_path, manager, None) for manager in cluster.members)

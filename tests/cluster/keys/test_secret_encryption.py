@@ -42,14 +42,14 @@ async def led(tmp_path: Path) -> AsyncIterator[tuple[Managers, Manager, Manager]
         yield cluster, leader, next(m for m in cluster.members if m is not leader)
 
 
-def seat(manager: Manager) -> ManagerNode:
-    assert manager.seat is not None
-    return manager.seat
+def manager_node(manager: Manager) -> ManagerNode:
+    assert manager.manager_node is not None
+    return manager.manager_node
 
 
 async def put(manager: Manager, *, name: str = "db", content: bytes = CONTENT) -> PutSecret:
     """Put a secret by way of this manager."""
-    sealed = await seat(manager).vault.seal(name, content)
+    sealed = await manager_node(manager).encryption.seal(name, content)
     command = PutSecret(name=name, sealed=sealed.sealed, digest=sealed.digest, key_id=sealed.key_id)
     await manager.propose(command)
     return command
@@ -102,7 +102,7 @@ async def test_any_manager_seals_and_opens_and_equal_contents_are_known(tmp_path
         assert (await put(other, name="other")).digest != first.digest
         for member in cluster.members:
             view = await member.read()
-            assert CONTENT == seat(member).vault.opened(view.secrets["db"])
+            assert CONTENT == manager_node(member).encryption.opened(view.secrets["db"])
 
 
 def on_disk(folder: Path) -> bytes:
@@ -151,14 +151,14 @@ async def test_a_secret_has_a_limit_and_an_error_tells_nothing_of_it(tmp_path: P
 
 
 class Alone:
-    """A state, and the vaults of managers that share it."""
+    """A state, and the secret encryption of each manager that shares it."""
 
     def __init__(self, *known: str) -> None:
         self.pairs = {name: keys.generate() for name in ("n1", "n2")}
         self.view = View(clock_ms=NOW_MS)
         self.known = known
 
-    def vault(self, name: str, *managers: str) -> SecretEncryption:
+    def encryption(self, name: str, *managers: str) -> SecretEncryption:
         async def read() -> View:
             return self.view
 
@@ -178,8 +178,8 @@ class Alone:
         self.view = applied.view
         return applied.outcome
 
-    async def put(self, vault: SecretEncryption, name: str = "db") -> Secret:
-        sealed = await vault.seal(name, CONTENT)
+    async def put(self, encryption: SecretEncryption, name: str = "db") -> Secret:
+        sealed = await encryption.seal(name, CONTENT)
         await self.propose(
             PutSecret(name=name, sealed=sealed.sealed, digest=sealed.digest, key_id=sealed.key_id)
         )
@@ -188,18 +188,18 @@ class Alone:
 
 async def test_a_manager_that_comes_later_is_given_the_key() -> None:
     alone = Alone()
-    first, second = alone.vault("n1", "n1"), alone.vault("n2", "n1", "n2")
+    first, second = alone.encryption("n1", "n1"), alone.encryption("n2", "n1", "n2")
     row = await alone.put(first)
     with pytest.raises(Unavailable, match="no copy of the key"):
         second.opened(row)
-    await alone.vault("n1", "n1", "n2").share()
+    await alone.encryption("n1", "n1", "n2").share()
     assert CONTENT == second.opened(row)
     assert row.digest == (await alone.put(second)).digest
 
 
 async def test_two_that_make_the_key_at_once_agree_on_one() -> None:
     alone = Alone()
-    vault = alone.vault("n1", "n1")
+    encryption = alone.encryption("n1", "n1")
     made = PutSecretsKey(key_id="theirs", sealed_for={})
 
     async def lose(command: Command) -> Outcome:
@@ -207,19 +207,19 @@ async def test_two_that_make_the_key_at_once_agree_on_one() -> None:
             await alone.propose(made)
         return await alone.propose(command)
 
-    vault._propose = lose
+    encryption._propose = lose
     with pytest.raises(Unavailable, match="no copy"):
-        await vault.seal("db", CONTENT)
+        await encryption.seal("db", CONTENT)
     assert ["theirs"] == list(alone.view.secrets_keys)
 
 
 async def test_what_is_moved_or_changed_is_not_opened() -> None:
     alone = Alone()
-    vault = alone.vault("n1", "n1")
-    row = await alone.put(vault)
+    encryption = alone.encryption("n1", "n1")
+    row = await alone.put(encryption)
     changed = bytes([row.sealed[0] ^ 1]) + row.sealed[1:]
     for wrong in (evolve(row, name="other"), evolve(row, sealed=changed), evolve(row, sealed=b"")):
         with pytest.raises(Corrupt, match="cannot be decrypted"):
-            vault.opened(wrong)
+            encryption.opened(wrong)
     with pytest.raises(Corrupt, match="the cluster has lost"):
-        vault.opened(evolve(row, key_id="nope"))
+        encryption.opened(evolve(row, key_id="nope"))

@@ -26,7 +26,7 @@ class Here:
 
     def __init__(self, epoch: int, *, is_empty: bool = False) -> None:
         self.handlers: dict[str, Any] = {}
-        self.told: list[tuple[str, object]] = []
+        self.reported: list[tuple[str, object]] = []
         self.taken: list[object] = []
         self.gave_way_to: list[Peer] = []
         self.epochs = Epochs(
@@ -54,7 +54,7 @@ class Here:
         class Link:
             def notify(self, lane: object, kind: str, body: object) -> None:
                 assert kind == EPOCH
-                here.told.append((peer.name, body))
+                here.reported.append((peer.name, body))
 
         return Link()
 
@@ -65,9 +65,9 @@ class Here:
 def test_only_messages_of_its_own_epoch_are_taken_and_others_are_answered() -> None:
     here = Here(7)
     here.hears("raft.7", "new")
-    assert (["new"], []) == (here.taken, here.told)
+    assert (["new"], []) == (here.taken, here.reported)
     here.hears("raft", "old")
-    assert (["new"], [("b", [7])]) == (here.taken, here.told)
+    assert (["new"], [("b", [7])]) == (here.taken, here.reported)
 
 
 def test_a_manager_with_data_gives_way_and_passes_the_news_on() -> None:
@@ -75,7 +75,7 @@ def test_a_manager_with_data_gives_way_and_passes_the_news_on() -> None:
     here.hears("raft", "its own")
     here.hears(EPOCH, [7])
     assert ["its own"] == here.taken
-    assert [("b", [7]), ("c", [7])] == here.told
+    assert [("b", [7]), ("c", [7])] == here.reported
     assert [B] == here.gave_way_to
 
 

@@ -104,8 +104,8 @@ def test_a_removed_manager_stays_connected_while_its_vote_counts():
 
 
 def conf_of(manager: Manager) -> ConfState:
-    assert manager.seat is not None
-    return manager.seat.driver.core.status().conf
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.core.status().conf
 
 
 async def join(cluster: Managers, name: str) -> Manager:
@@ -149,21 +149,23 @@ async def registered(cluster: Managers) -> Manager:
         ready = SetNodeState(node_id=one.keys.id, state=NodeState.READY, message="")
         await leader.propose(node)
         await leader.propose(ready)
-    await until(lambda: len(leader.seat.driver.hub.view.members) == len(cluster.members))
+    await until(lambda: len(leader.manager_node.driver.feed.view.members) == len(cluster.members))
     return leader
 
 
 async def test_a_new_manager_learns_then_votes_and_all_know_it(tmp_path: Path) -> None:
     async with managers(tmp_path, 1) as cluster:
         first = await cluster.leads()
-        await until(lambda: len(first.seat.driver.hub.view.members) == 1)
+        await until(lambda: len(first.manager_node.driver.feed.view.members) == 1)
         await first.propose(idle_service("before"))
         second = await join(cluster, "n2")
         third = await join(cluster, "n3")
         await first.propose(idle_service("after"))
         for new in (second, third):
-            await until(lambda new=new: new.seat.driver.hub.view.service_named("after") is not None)
-            assert new.seat.driver.hub.view.service_named("before") is not None
+            await until(
+                lambda new=new: new.manager_node.driver.feed.view.service_named("after") is not None
+            )
+            assert new.manager_node.driver.feed.view.service_named("before") is not None
         await first.stop()
         leader = await cluster.leads(not_=first)
         await leader.propose(idle_service("without the founder"))
@@ -189,11 +191,11 @@ async def test_a_manager_that_the_leader_takes_for_a_worker_goes_on(tmp_path: Pa
             evolve(one.peer, role=PeerRole.WORKER) if one is other else one.peer
             for one in cluster.members
         )
-        proposals = other.seat.proposals
+        proposals = other.manager_node.proposals
         for ask in (proposals.read, partial(proposals.propose, idle_service("x"))):
             with pytest.raises(Unavailable):
                 await ask()
-        assert other.seat is not None
+        assert other.manager_node is not None
 
 
 async def test_a_manager_that_is_gone_for_good_is_removed_and_replaced(tmp_path: Path) -> None:
@@ -203,7 +205,7 @@ async def test_a_manager_that_is_gone_for_good_is_removed_and_replaced(tmp_path:
         await lost.stop()
         await leader.propose(RemoveMember(member_id=lost.keys.id, force=True))
         await until(lambda: lost.keys.id not in conf_of(leader).members)
-        view = leader.seat.driver.hub
+        view = leader.manager_node.driver.feed
         await until(lambda: view.view.members[lost.keys.id].is_removed)
         cluster.members.remove(lost)
         await join(cluster, "n4")
@@ -231,11 +233,13 @@ async def test_a_new_manager_hears_a_leader_that_it_did_not_know(tmp_path: Path)
     async with managers(tmp_path, 1) as cluster:
         founder = await cluster.leads()
         leader = await join(cluster, "n2")
-        await founder.seat.proposals.hand_over(leader.keys.id)
+        await founder.manager_node.proposals.hand_over(leader.keys.id)
         await cluster.leads(not_=founder)
         new = await ask_to_join(cluster, "n3", founder)
         await until(lambda: new.keys.id in conf_of(leader).learners)
-        new.seat.learn_managers([founder.peer, leader.peer])  # as its agent does with a roster
+        new.manager_node.learn_managers(
+            [founder.peer, leader.peer]
+        )  # as its agent does with a roster
         await until(lambda: new.keys.id in conf_of(leader).voters)
 
 
@@ -285,9 +289,9 @@ def peer_of(name: str) -> Peer:
 async def test_a_manager_that_has_caught_up_trusts_its_own_state_again(tmp_path: Path):
     async with managers(tmp_path, 1) as cluster:
         leader = await cluster.leads()
-        await until(lambda: len(leader.seat.driver.hub.view.members) == 1)
-        view, membership = leader.seat.driver.hub.view, leader.seat._membership
-        leader.seat.learn_managers([leader.peer], (view.term, view.index + 5))
+        await until(lambda: len(leader.manager_node.driver.feed.view.members) == 1)
+        view, membership = leader.manager_node.driver.feed.view, leader.manager_node._membership
+        leader.manager_node.learn_managers([leader.peer], (view.term, view.index + 5))
         assert membership.is_behind
         for number in range(5):
             await leader.propose(idle_service(f"s{number}"))
@@ -310,14 +314,14 @@ async def test_a_manager_comes_back_to_a_leader_that_was_a_worker_when_it_left(t
         await becomes(NodeRole.WORKER, returns)
         await returns.stop()
         await becomes(NodeRole.MANAGER, leads_later)
-        await stays.seat.proposals.hand_over(leads_later.keys.id)
+        await stays.manager_node.proposals.hand_over(leads_later.keys.id)
         leader = await cluster.leads(not_=stays)
         command = SetMemberRole(node_id=returns.keys.id, role=NodeRole.MANAGER)
         await leader.propose(command)
         returns.start()
-        await until(lambda: returns.seat is not None)
-        as_of = leader.seat._membership.as_of
-        returns.seat.learn_managers([one.peer for one in cluster.members], as_of)
+        await until(lambda: returns.manager_node is not None)
+        as_of = leader.manager_node._membership.as_of
+        returns.manager_node.learn_managers([one.peer for one in cluster.members], as_of)
         await until(lambda: returns.keys.id in conf_of(leader).voters)
 
 
@@ -326,15 +330,15 @@ async def test_the_founder_of_a_cluster_that_lost_its_log_does_not_begin_another
         founder = await cluster.leads()
         others = [await join(cluster, name) for name in ("n2", "n3")]
         await founder.propose(idle_service("kept"))
-        founder.as_of = founder.seat._membership.as_of
+        founder.as_of = founder.manager_node._membership.as_of
         for one in (founder, *others):
             await one.stop()
         shutil.rmtree(tmp_path / "n1")
         founder.start()
-        await until(lambda: founder.seat is not None)
+        await until(lambda: founder.manager_node is not None)
         await until(lambda: founder.role == "Disconnected")
-        assert founder.seat.driver.hub.view.index == 0
+        assert founder.manager_node.driver.feed.view.index == 0
         for one in others:
             one.start()
-        await until(lambda: founder.follows and founder.seat.driver.hub.view.services)
-        assert founder.seat.driver.hub.view.service_named("kept") is not None
+        await until(lambda: founder.follows and founder.manager_node.driver.feed.view.services)
+        assert founder.manager_node.driver.feed.view.service_named("kept") is not None

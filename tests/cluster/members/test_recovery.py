@@ -18,12 +18,12 @@ from tests.support.managers import FAST, Manager, Managers, idle_service, manage
 
 
 def view_of(manager: Manager) -> View:
-    assert manager.seat is not None
-    return manager.seat.driver.hub.view
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.feed.view
 
 
 async def put(manager: Manager, name: str) -> None:
-    assert manager.seat is not None
+    assert manager.manager_node is not None
     await manager.propose(idle_service(name))
 
 
@@ -58,15 +58,15 @@ async def test_a_survivor_goes_on_and_the_others_return_with_empty_disks(tmp_pat
         assert {"before", "after"} == set(view_of(n1).service_ids)
         n2.start()
         n3.start()
-        await until(lambda: n1.seat is not None and len(voters(n1)) == 3)
+        await until(lambda: n1.manager_node is not None and len(voters(n1)) == 3)
         await until(lambda: "after" in view_of(n2).service_ids)
         await n1.stop()
         await put(await cluster.leads(), "without n1")
 
 
 def voters(manager: Manager) -> tuple[str, ...]:
-    assert manager.seat is not None
-    return manager.seat.driver.core.status().conf.voters
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.core.status().conf.voters
 
 
 async def test_the_old_majority_gives_way_with_all_that_it_had(tmp_path: Path) -> None:
@@ -117,32 +117,32 @@ async def test_an_epoch_outlives_the_log_and_reaches_new_disks_by_a_snapshot(
         epoch = epoch_of(n1)
         for number in range(250):
             await put(n1, f"s{number}")
-        assert n1.seat is not None
-        await until(lambda: n1.seat is not None and first_index(n1) > 20)
+        assert n1.manager_node is not None
+        await until(lambda: n1.manager_node is not None and first_index(n1) > 20)
         await n1.stop()
         n1.start()
         await until(lambda: n1.role == "Leader")
         assert epoch == epoch_of(n1)
         n2.start()
-        await until(lambda: n2.seat is not None and "s249" in view_of(n2).service_ids)
+        await until(lambda: n2.manager_node is not None and "s249" in view_of(n2).service_ids)
         assert epoch == epoch_of(n2)
         await until(lambda: n2.keys.id in voters(n1))
         await n2.stop()
         n2.start()
-        await until(lambda: n2.seat is not None and n2.follows)
+        await until(lambda: n2.manager_node is not None and n2.follows)
         assert epoch == epoch_of(n2)
 
 
 def epoch_of(manager: Manager) -> int:
-    assert manager.seat is not None
-    epoch = manager.seat.driver.core.status().conf.epoch
+    assert manager.manager_node is not None
+    epoch = manager.manager_node.driver.core.status().conf.epoch
     assert epoch > 0
     return epoch
 
 
 def first_index(manager: Manager) -> int:
-    assert manager.seat is not None
-    return manager.seat.driver.core.status().first_index
+    assert manager.manager_node is not None
+    return manager.manager_node.driver.core.status().first_index
 
 
 async def test_a_manager_without_data_has_nothing_to_go_on_with(tmp_path: Path) -> None:

@@ -21,8 +21,8 @@ async def test_an_expired_token_does_not_join_although_the_last_entry_is_older(
         short, lasting = (JoinToken.new([leader.peer]) for _ in range(2))
         await propose(leader, lasting.command(NodeRole.WORKER))
         await propose(leader, short.command(NodeRole.WORKER, lifetime_s=HOUR_S))
-        later_ms = leader.seat.proposals.host_time_ms() + 2_000 * HOUR_S
-        leader.seat.proposals._wall_ms = lambda: later_ms
+        later_ms = leader.manager_node.proposals.host_time_ms() + 2_000 * HOUR_S
+        leader.manager_node.proposals._wall_ms = lambda: later_ms
         with pytest.raises(Denied, match="the join token has expired"):
             await join(short)
         await join(lasting)
@@ -35,14 +35,16 @@ async def test_unknown_keys_are_refused_once_the_last_token_has_expired(
     """The log's time is ahead of the followers' clocks if the leader's clock is."""
     async with managers(tmp_path, settings=STEADY) as cluster:
         leader = await cluster.leads()
-        await until(lambda: bool(leader.seat.driver.hub.view.members))  # the last change of a start
-        clock = leader.seat.proposals._wall_ms
-        leader.seat.proposals._wall_ms = lambda: clock() + 1_000 * log_ahead_s
+        await until(
+            lambda: bool(leader.manager_node.driver.feed.view.members)
+        )  # the last change of a start
+        clock = leader.manager_node.proposals._wall_ms
+        leader.manager_node.proposals._wall_ms = lambda: clock() + 1_000 * log_ahead_s
         token = JoinToken.new([leader.peer])
         await propose(leader, token.command(NodeRole.WORKER, lifetime_s=0.5))
-        hubs = [member.seat.driver.hub for member in cluster.members]
-        await until(lambda: all(token.id in hub.view.join_tokens for hub in hubs))
-        row = hubs[0].view.join_tokens[token.id]
-        await until(lambda: not row.is_valid(leader.seat.proposals.host_time_ms()))
+        feeds = [member.manager_node.driver.feed for member in cluster.members]
+        await until(lambda: all(token.id in feed.view.join_tokens for feed in feeds))
+        row = feeds[0].view.join_tokens[token.id]
+        await until(lambda: not row.is_valid(leader.manager_node.proposals.host_time_ms()))
         joiners = [member.endpoint._joiners for member in cluster.members]
         await until(lambda: not any(one.are_admitted for one in joiners))

@@ -24,9 +24,9 @@ WORKER = Peer(name="w1", role=PeerRole.WORKER, public_key=PAIR.public)
 
 @asynccontextmanager
 async def _process(
-    incarnation: int, manager: Manager, told: list[Conflict], known: Manager | None = None
+    incarnation: int, manager: Manager, reported: list[Conflict], known: Manager | None = None
 ) -> AsyncIterator[AsyncIterator[Chunk]]:
-    """A process of the worker, which asks this manager for a session; `told` is why it must end.
+    """A worker process that asks this manager for a session. `reported` is why it must end.
 
     It is connected to the manager `known` before.
     """
@@ -41,7 +41,7 @@ async def _process(
     )
     hello = codec.unstructure(SessionHello(registration=registration))
     endpoint = Endpoint(PAIR, name="w1", incarnation=incarnation, peers=[manager.peer])
-    endpoint.on_fenced(told.append)
+    endpoint.on_fenced(reported.append)
     async with endpoint.opened():
         if known is not None:
             before = endpoint.link(known.peer)
@@ -65,9 +65,9 @@ async def test_a_copy_of_a_worker_that_lives_is_refused_by_every_manager(tmp_pat
                     await anext(copy)
                 await eventually(lambda: copied)
             assert copied[0].message.startswith("node `w1` runs already, elsewhere")
-            seat = first.seat
-            assert seat is not None
-            assert 1 == seat.driver.hub.view.nodes[PAIR.id].incarnation
+            manager_node = first.manager_node
+            assert manager_node is not None
+            assert 1 == manager_node.driver.feed.view.nodes[PAIR.id].incarnation
         async with _process(3, second, later) as session:
             await anext(session)
         assert [] == [*real, *later]
@@ -80,17 +80,17 @@ async def test_a_worker_that_restarts_is_not_taken_for_its_own_copy(
     async with managers(tmp_path, clients=(WORKER,)) as cluster:
         await eventually(lambda: cluster.leader)
         first, second, _ = cluster.members
-        told = list[Conflict]()
-        async with _process(1, first, told) as session:
+        reported = list[Conflict]()
+        async with _process(1, first, reported) as session:
             await anext(session)
-        assert second.seat is not None
-        heard = second.seat.sessions._heard  # the news of the session's end is on its way
+        assert second.manager_node is not None
+        heard = second.manager_node.sessions._heard  # the news of the session's end is on its way
         monkeypatch.setattr(heard, "server_of", lambda _: first.keys.id)
-        async with _process(2, second, told, known=first) as session:
+        async with _process(2, second, reported, known=first) as session:
             await anext(session)
-        assert [] == told
+        assert [] == reported
 
 
 def _server(manager: Manager) -> object:
-    assert manager.seat is not None
-    return manager.seat.sessions._heard.server_of(PAIR.id)
+    assert manager.manager_node is not None
+    return manager.manager_node.sessions._heard.server_of(PAIR.id)

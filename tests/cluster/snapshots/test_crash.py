@@ -106,8 +106,8 @@ def in_child(directory: Path, work: Work, last: int) -> tuple[list[str], bool]:
         finally:
             os._exit(1)
     os.close(writer)
-    with os.fdopen(reader) as told:
-        lines = told.read().split()
+    with os.fdopen(reader) as reported:
+        lines = reported.read().split()
     _, status = os.waitpid(child, 0)
     assert os.waitstatus_to_exitcode(status) in (0, -signal.SIGKILL)
     return lines, status == 0
@@ -191,8 +191,8 @@ def every_step(tmp_path: Path, work: Work) -> Iterator[tuple[Path, list[str]]]:
         directory = tmp_path / f"{last}" / "raft"
         directory.parent.mkdir()
         asyncio.run(begun(directory))
-        told, lived = in_child(directory, work, last)
-        yield directory, told
+        reported, lived = in_child(directory, work, last)
+        yield directory, reported
         if lived:
             assert last > 10
             return
@@ -202,23 +202,23 @@ def every_step(tmp_path: Path, work: Work) -> Iterator[tuple[Path, list[str]]]:
 @pytest.mark.slow
 def test_killed_at_any_step_of_taking_and_compacting(tmp_path: Path) -> None:
     seen = set()
-    for directory, told in every_step(tmp_path, take):
+    for directory, reported in every_step(tmp_path, take):
         index, hard = what_is_there(reopened(directory))
-        assert index in ((40,) if told else (20, 40))
+        assert index in ((40,) if reported else (20, 40))
         assert hard == hard_state(1, LAST)
         assert list(directory.glob("*.tmp")) == []
-        seen.add((index, *told))
+        seen.add((index, *reported))
     assert seen == {(20,), (40,), (40, "saved")}
 
 
 @pytest.mark.slow
 def test_killed_at_any_step_of_receiving_and_installing(tmp_path: Path) -> None:
     seen = set()
-    for directory, told in every_step(tmp_path, receive):
+    for directory, reported in every_step(tmp_path, receive):
         index, hard = what_is_there(reopened(directory))
-        assert index in ((LEADERS,) if told else (20, LEADERS))
+        assert index in ((LEADERS,) if reported else (20, LEADERS))
         assert hard == (hard_state(4, LEADERS) if index == LEADERS else hard_state(1, LAST))
-        seen.add((index, *told))
+        seen.add((index, *reported))
         if index != LEADERS:
             # The transfer goes on after the restart, and ends well.
             assert in_child(directory, receive, 0) == (["installed"], True)

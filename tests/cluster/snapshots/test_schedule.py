@@ -16,7 +16,7 @@ async def test_the_view_is_let_go_with_its_last_slice():
         counts.append(sys.getrefcount(state))
 
     vars(schedule).update(
-        _hub=Mock(view=state),
+        _feed=Mock(view=state),
         _core=Mock(snapshot_meta=lambda: Mock(index=state.index)),
         _journal=Mock(save_snapshot=save_snapshot),
         _settings=Mock(),

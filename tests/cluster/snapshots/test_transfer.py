@@ -40,7 +40,7 @@ INSTALLED = "installed a snapshot"
 
 async def write(leader: Manager, count: int, rng: random.Random) -> None:
     """So many writes to fifty names."""
-    assert leader.seat is not None
+    assert leader.manager_node is not None
     for done in range(0, count, AT_ONCE):
         async with asyncio.TaskGroup() as tasks:
             for _ in range(min(AT_ONCE, count - done)):
@@ -49,7 +49,7 @@ async def write(leader: Manager, count: int, rng: random.Random) -> None:
 
 
 def first_index(manager: Manager) -> int:
-    return manager.seat.driver.core.status().first_index if manager.seat else 0
+    return manager.manager_node.driver.core.status().first_index if manager.manager_node else 0
 
 
 def newest(directory: Path) -> Index:
@@ -57,21 +57,21 @@ def newest(directory: Path) -> Index:
 
 
 def applied(manager: Manager) -> int:
-    return manager.seat.driver.hub.view.index if manager.seat else -1
+    return manager.manager_node.driver.feed.view.index if manager.manager_node else -1
 
 
 def others(cluster: Managers, manager: Manager) -> list[Manager]:
     return [member for member in cluster.members if member is not manager]
 
 
-def beats(manager: Manager) -> int:
+def heartbeats(manager: Manager) -> int:
     """Messages that reached it."""
     return manager.endpoint.counters()["messages_in"] if manager.endpoint else 0
 
 
 def have_equal_states(cluster: Managers) -> bool:
-    seats = [member.seat for member in cluster.members if member.seat]
-    return len({encode_view(seat.driver.hub.view) for seat in seats}) == 1
+    manager_nodes = [member.manager_node for member in cluster.members if member.manager_node]
+    return len({encode_view(manager_node.driver.feed.view) for manager_node in manager_nodes}) == 1
 
 
 @define
@@ -87,7 +87,7 @@ class Line:
         whole = ManagerNode._call_bulk
 
         async def call(
-            seat: ManagerNode,
+            manager_node: ManagerNode,
             to: NodeId,
             method: str,
             body: object,
@@ -104,9 +104,9 @@ class Line:
                 raise Unavailable("lost by the test")
             if fault == "late":
                 await asyncio.sleep(random.random() / 50)
-            reply = await whole(seat, to, method, body, payloads, timeout_s)
+            reply = await whole(manager_node, to, method, body, payloads, timeout_s)
             if fault == "twice":
-                reply = await whole(seat, to, method, body, payloads, timeout_s)
+                reply = await whole(manager_node, to, method, body, payloads, timeout_s)
             if fault == "unanswered":
                 raise OutcomeUnknown("unanswered by the test")
             return reply
@@ -217,9 +217,9 @@ async def test_a_wiped_manager_is_sent_one_snapshot_however_long_that_takes(
         line.is_open.clear()
         sleeper.start()
         await until(lambda: line.offers > 0)
-        heard = beats(sleeper)
+        heard = heartbeats(sleeper)
         # At each heartbeat it says that it lacks what it may once have acknowledged.
-        await until(lambda: beats(sleeper) >= heard + 10)
+        await until(lambda: heartbeats(sleeper) >= heard + 10)
         line.is_open.set()
         await until(lambda: applied(sleeper) == applied(leader))
         assert have_equal_states(cluster)
@@ -232,8 +232,8 @@ async def test_the_next_leader_brings_a_snapshot_of_its_own(tmp_path: Path, line
         line.is_open.clear()
         sleeper.start()
         await until(lambda: line.offers > 0)
-        assert leader.seat is not None
-        await leader.seat.leave_leadership(2.0)
+        assert leader.manager_node is not None
+        await leader.manager_node.leave_leadership(2.0)
         heir = await cluster.leads(not_=leader)
         line.is_open.set()
         await write(heir, 5, random.Random(4))

@@ -127,8 +127,8 @@ def test_other_content_may_come_in_place() -> None:
     ],
 )
 def test_what_a_service_says_wrong(service: str, said: str) -> None:
-    told = faults(service)
-    assert any(said in fault for fault in told), told
+    reported = faults(service)
+    assert any(said in fault for fault in reported), reported
 
 
 @pytest.mark.parametrize(
@@ -146,5 +146,5 @@ def test_what_a_service_says_wrong(service: str, said: str) -> None:
     ],
 )
 def test_what_a_definition_says_wrong(defined: str, said: str) -> None:
-    told = faults("configs: [c]", f"configs:\n  c: {defined}\n")
-    assert any(said in fault for fault in told), told
+    reported = faults("configs: [c]", f"configs:\n  c: {defined}\n")
+    assert any(said in fault for fault in reported), reported

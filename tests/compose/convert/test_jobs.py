@@ -187,8 +187,8 @@ def test_what_the_specification_lacks_of_jobs_stands_under_x_meshswarm() -> None
     ],
 )
 def test_mistakes_in_jobs_are_told_with_their_lines(body: str, fault: str) -> None:
-    (told,) = _job_faults(body)
-    assert told.startswith(f"compose.yml:{fault.removesuffix('...')}")
+    (reported,) = _job_faults(body)
+    assert reported.startswith(f"compose.yml:{fault.removesuffix('...')}")
 
 
 def test_jobs_wait_for_services_and_jobs_but_no_service_waits_for_a_job() -> None:

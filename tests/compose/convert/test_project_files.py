@@ -41,9 +41,9 @@ def deployed(volumes, files=NGINX, *, service="", before="", look=None):
 
 
 def fault(volume, files=NGINX, **more):
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         deployed([volume], files, **more)
-    (detail,) = told.value.details
+    (detail,) = reported.value.details
     return detail
 
 
@@ -132,8 +132,8 @@ def test_what_cannot_travel_is_refused_with_the_way_out():
 
 
 def test_a_missing_file_is_said_by_name_and_line():
-    told = fault("./nginx.cfg:/etc/nginx/nginx.conf:ro")
-    assert told.startswith("compose.yml:6: services.web.volumes[0]: `nginx.cfg` is not in")
+    reported = fault("./nginx.cfg:/etc/nginx/nginx.conf:ro")
+    assert reported.startswith("compose.yml:6: services.web.volumes[0]: `nginx.cfg` is not in")
 
 
 @pytest.mark.parametrize("name", ["nginx.conf.d/a.conf", "Caddyfile", ".htaccess.old"])
@@ -178,8 +178,10 @@ def test_a_service_that_reads_what_another_writes_has_the_same_volume():
     assert {"/srv": FileForm.SEED, "/img": FileForm.FOLDER} == {
         use.target: use.form for use in loaded.spec.services[1].task.files
     }
-    told = [one for one in loaded.warnings if "the folder is in `html`, which a service may" in one]
-    assert ["compose.yml:11"] == [one.partition(": ")[0] for one in told]
+    reported = [
+        one for one in loaded.warnings if "the folder is in `html`, which a service may" in one
+    ]
+    assert ["compose.yml:11"] == [one.partition(": ")[0] for one in reported]
 
 
 def test_a_missing_folder_becomes_an_empty_volume():

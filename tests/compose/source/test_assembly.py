@@ -27,9 +27,9 @@ def services(contents, /, **asked):
 
 
 def faults(contents, /, **asked):
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         project(contents, **asked)
-    return told.value.details
+    return reported.value.details
 
 
 BASE = """

@@ -73,15 +73,15 @@ def test_grammar(text: str, found: dict[str, str]) -> None:
     ],
 )
 def test_faults_have_the_file_and_line(text: str | bytes, fault: str) -> None:
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         parsed(text)
-    assert (fault,) == told.value.details
+    assert (fault,) == reported.value.details
 
 
 def test_all_faults_are_told_at_once() -> None:
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         parsed("A B=1\nC=1\n!=2\n")
-    assert [detail.split(":")[1] for detail in told.value.details] == ["1", "3"]
+    assert [detail.split(":")[1] for detail in reported.value.details] == ["1", "3"]
 
 
 @pytest.mark.parametrize(

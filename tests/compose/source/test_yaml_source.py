@@ -31,9 +31,9 @@ def parsed(text: str | bytes) -> object:
 
 
 def faults(text: str | bytes) -> tuple[str, ...]:
-    with pytest.raises(Invalid) as told:
+    with pytest.raises(Invalid) as reported:
         parsed(text)
-    return told.value.details
+    return reported.value.details
 
 
 @pytest.mark.parametrize(

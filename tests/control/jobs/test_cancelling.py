@@ -34,7 +34,7 @@ from tests.support.jobs import (
 )
 
 
-def _told(run: Run, phase: RunPhase) -> SetRun:
+def _reported(run: Run, phase: RunPhase) -> SetRun:
     """What controllers write once they see it so."""
     return SetRun(
         service_id=run.service_id,
@@ -75,7 +75,7 @@ def test_a_run_that_waits_for_one_that_failed_fails_with_it_and_its_job_fires_ag
 def test_a_run_is_not_forgotten_before_the_one_that_waits_for_it_has_ended() -> None:
     cluster = _late(first=job_spec(schedule=None, keep_complete=0))
     (run,) = cluster.view.runs_of(cluster.job("s_job").id)
-    cluster.propose(_told(run, COMPLETE))
+    cluster.propose(_reported(run, COMPLETE))
     assert [] == of_kind(decided(cluster.view, now_ms=cluster.now_ms), ForgetRun)
     cluster.end()
     assert [(1, COMPLETE)] == cluster.runs("s_job")
@@ -89,7 +89,7 @@ def test_a_cancelled_run_has_failed_and_stops() -> None:
     cluster.at((FIRST + 10) * MINUTE)
     (run,) = cluster.view.runs.values()
     cluster.propose(CancelRun(service_id=run.service_id))
-    stale = commit(cluster.view, _told(run, COMPLETE))
+    stale = commit(cluster.view, _reported(run, COMPLETE))
     assert isinstance(stale.outcome.error, Conflict), "it was decided before the run was cancelled"
     cluster.control()
     run = cluster.view.runs[run.service_id]

@@ -1,4 +1,4 @@
-"""The brake: most nodes silent at once are not given up, unless they stay so."""
+"""If most nodes fall silent at once, they are given up only if they stay silent."""
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.nodes.mass_outage import tell_mass_outage

@@ -107,9 +107,9 @@ def test_what_is_thought_away_counts_nowhere() -> None:
     here, there = zoned("a", "b")
     gone = evolve(there, availability=Availability.DRAIN)
     running = [task(web, 1, here), task(web, 2, here), task(web, 3, gone)]
-    whatif = PassState(view([here, gone], [web], running), NOW_MS)
+    state = PassState(view([here, gone], [web], running), NOW_MS)
     for without, count in (((), 2), ((running[0].id, running[2].id), 1)):
-        skew = skew_of(whatif, web.spec.task, "web", without)
+        skew = skew_of(state, web.spec.task, "web", without)
         assert skew is not None
         assert {"a": count} == skew.tasks
 
@@ -192,9 +192,9 @@ def standing(now: View, web: Service) -> Counter[str]:
 @given(st.builds(a_cluster, st.integers(0, 1 << 32), st.integers(1, 7)))
 def test_no_task_makes_a_zone_get_further_ahead_and_none_waits_without_need(before: View) -> None:
     [web] = before.services.values()
-    whatif = PassState(before, NOW_MS)
-    place(whatif, web.id, ())
-    after, most = whatif.view, web.spec.task.placement.max_skew
+    state = PassState(before, NOW_MS)
+    place(state, web.id, ())
+    after, most = state.view, web.spec.task.placement.max_skew
     was, now = standing(before, web), standing(after, web)
     for zone, count in now.items():
         assert count == was[zone] or count - min(now.values()) <= most

@@ -1,4 +1,4 @@
-"""What users wish of placement: each rule refuses in words, and each preference shows."""
+"""Each rule of placement explains its refusal, and each preference has an effect."""
 
 from collections import Counter
 

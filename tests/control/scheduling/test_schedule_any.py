@@ -83,10 +83,10 @@ clusters = st.builds(a_cluster, st.integers(0, 1 << 32), st.integers(0, 5), st.i
 
 def placed(before: View) -> PassState:
     """Every service's tasks placed, one after the other."""
-    whatif = PassState(before, NOW_MS)
+    state = PassState(before, NOW_MS)
     for service_id in sorted(before.services):
-        place(whatif, service_id, ())
-    return whatif
+        place(state, service_id, ())
+    return state
 
 
 def in_order(load: Load) -> Load:
@@ -115,8 +115,8 @@ def test_no_placement_violates_a_filter(before: View) -> None:
 
 @given(clusters)
 def test_who_is_left_waiting_is_refused_by_every_node(before: View) -> None:
-    whatif = placed(before)
-    after = whatif.view
+    state = placed(before)
+    after = state.view
     last = max(before.services)
     for one in unplaced_tasks(after):
         if one.service_id != last:
@@ -164,18 +164,18 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
     kept = Kept()
     now = before
     for state in states:
-        whatif = PassState(now, NOW_MS, kept=kept)
+        pass_state = PassState(now, NOW_MS, kept=kept)
         for service_id in sorted(now.services):
-            place(whatif, service_id, ())
+            place(pass_state, service_id, ())
         for node_id in now.nodes:
-            taken = load_of(whatif.view, node_id)
-            for more in whatif.held_on(node_id):
+            taken = load_of(pass_state.view, node_id)
+            for more in pass_state.held_on(node_id):
                 taken = taken.plus(more)
-            assert in_order(whatif.load_of(node_id)) == in_order(taken)
-        bound = [one for one in whatif.view.tasks.values() if one.node_id is not None]
+            assert in_order(pass_state.load_of(node_id)) == in_order(taken)
+        bound = [one for one in pass_state.view.tasks.values() if one.node_id is not None]
         moved = [evolve(t, status=evolve(t.status, state=state)) for t in bound[::2]]
-        rows = {one.id: one for one in (*whatif.view.tasks.values(), *moved)}
-        changed = whatif.changed | {(Table.TASKS, one.id) for one in moved}
+        rows = {one.id: one for one in (*pass_state.view.tasks.values(), *moved)}
+        changed = pass_state.changed | {(Table.TASKS, one.id) for one in moved}
         now = build_view(
             evolve(View(), index=now.index, term=now.term, clock_ms=now.clock_ms),
             nodes=now.nodes.values(),
@@ -190,13 +190,13 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
 
 @given(clusters)
 def test_what_is_carried_out_together_is_what_one_by_one_gives(before: View) -> None:
-    whatif = placed(before)
+    state = placed(before)
     one_by_one = before
-    for command in whatif.commands:
+    for command in state.commands:
         applied = apply_command(one_by_one, command)
         assert applied.outcome.error is None
         one_by_one = applied.view
-    assert one_by_one == whatif.view
+    assert one_by_one == state.view
 
 
 @given(clusters)

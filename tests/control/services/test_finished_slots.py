@@ -41,10 +41,10 @@ ends = st.lists(st.sampled_from([TaskState.COMPLETE, TaskState.FAILED, TaskState
 rounds = st.tuples(st.none() | specs, st.sampled_from(Availability), ends)
 
 
-def _tally_of_all(whatif, job):
-    slots = {slot.number: slot for slot in slots_of(whatif.view.tasks_of(job.id))}
+def _tally_of_all(state, job):
+    slots = {slot.number: slot for slot in slots_of(state.view.tasks_of(job.id))}
     wanted = [slots.get(n, Slot(number=n)) for n in range(1, job.spec.replicas + 1)]
-    return job_runs.tally_of(whatif.view, job, wanted)
+    return job_runs.tally_of(state.view, job, wanted)
 
 
 @contextmanager

@@ -56,7 +56,7 @@ class Cluster:
             self.do(command, at_ms)  # as after an answer that was lost
         assert [] == alert_changes(self.view, NOW_MS + at_ms)
 
-    def told(self, state, at_ms=0):
+    def reported(self, state, at_ms=0):
         """Return the changes that the receiver gets for this state: +KEY, or -KEY for an end."""
         self.look(state, at_ms)
         queue = queue_of(self.view, "chat")
@@ -97,12 +97,14 @@ def keys(state, at_ms=0):
 
 def test_a_lost_node_is_over_only_when_it_is_ready_or_removed():
     cluster = Cluster()
-    assert [] == cluster.told(view([node("b", state=NodeState.SUSPECT)]))
-    assert ["+node_lost/b"] == cluster.told(view([DOWN]))
+    assert [] == cluster.reported(view([node("b", state=NodeState.SUSPECT)]))
+    assert ["+node_lost/b"] == cluster.reported(view([DOWN]))
     for state in (NodeState.UNSTABLE, NodeState.DOWN, NodeState.SUSPECT):
-        assert [] == cluster.told(view([node("b", state=state)]))
-    assert ["-node_lost/b"] == cluster.told(view([BACK]))
-    assert ["+node_lost/b", "-node_lost/b"] == cluster.told(view([DOWN])) + cluster.told(view())
+        assert [] == cluster.reported(view([node("b", state=state)]))
+    assert ["-node_lost/b"] == cluster.reported(view([BACK]))
+    assert ["+node_lost/b", "-node_lost/b"] == cluster.reported(view([DOWN])) + cluster.reported(
+        view()
+    )
 
 
 def test_a_drained_worker_may_be_switched_off_but_a_mass_outage_fires():
@@ -115,9 +117,9 @@ def test_a_drained_worker_may_be_switched_off_but_a_mass_outage_fires():
 
 def test_a_low_disk_fires_and_lasts_while_its_node_is_lost():
     cluster, low = Cluster(), evolve(BACK.description, low_disk="/ has 1 GiB free")
-    assert ["+disk_low/b"] == cluster.told(view([evolve(BACK, description=low)]))
-    assert ["+node_lost/b"] == cluster.told(view([evolve(DOWN, description=low)]))
-    assert ["-disk_low/b", "-node_lost/b"] == cluster.told(view([BACK]))
+    assert ["+disk_low/b"] == cluster.reported(view([evolve(BACK, description=low)]))
+    assert ["+node_lost/b"] == cluster.reported(view([evolve(DOWN, description=low)]))
+    assert ["-disk_low/b", "-node_lost/b"] == cluster.reported(view([BACK]))
 
 
 @pytest.mark.parametrize(("ran_ms", "calm_ms"), [(100, 60_000), (120_000, 240_000)])
@@ -141,9 +143,9 @@ def test_the_end_of_a_task_that_has_run_well_revives_no_old_crash_loop(end, last
 
 def test_a_deploy_ends_a_crash_loop_only_once_its_tasks_last():
     cluster, anew = Cluster(), view([UP], [WEB], [task(WEB, 1, UP, created_at_ms=NOW_MS)])
-    assert ["+crash_loop/web"] == cluster.told(view([UP], [WEB], crashed(WEB)))
-    assert [] == cluster.told(anew, conditions.CALM_MS - 1)
-    assert ["-crash_loop/web"] == cluster.told(anew, conditions.CALM_MS)
+    assert ["+crash_loop/web"] == cluster.reported(view([UP], [WEB], crashed(WEB)))
+    assert [] == cluster.reported(anew, conditions.CALM_MS - 1)
+    assert ["-crash_loop/web"] == cluster.reported(anew, conditions.CALM_MS)
 
 
 def test_a_failed_task_that_is_not_restarted_fires_at_once():
@@ -157,12 +159,12 @@ def test_a_failed_task_that_is_not_restarted_fires_at_once():
 def test_a_bad_deploy_is_one_alert_and_each_further_one_is_told():
     cluster, bad, good = Cluster(), view([UP], [WEB], crashed(WEB)), view([UP], [WEB])
     deployed = RolloutReason.DEPLOYED
-    assert [] == cluster.told(rolling(bad, RolloutPhase.UPDATING, deployed))
-    assert ["+rollout_failed/web"] == cluster.told(rolling(bad, RolloutPhase.PAUSED))
-    assert [] == cluster.told(rolling(bad, RolloutPhase.UPDATING, deployed, 2))
-    assert ["+rollout_failed/web"] == cluster.told(rolling(bad, RolloutPhase.PAUSED, edition=2))
+    assert [] == cluster.reported(rolling(bad, RolloutPhase.UPDATING, deployed))
+    assert ["+rollout_failed/web"] == cluster.reported(rolling(bad, RolloutPhase.PAUSED))
+    assert [] == cluster.reported(rolling(bad, RolloutPhase.UPDATING, deployed, 2))
+    assert ["+rollout_failed/web"] == cluster.reported(rolling(bad, RolloutPhase.PAUSED, edition=2))
     done = rolling(good, RolloutPhase.COMPLETED, RolloutReason.DONE, 3)
-    assert ["-rollout_failed/web"] == cluster.told(done)
+    assert ["-rollout_failed/web"] == cluster.reported(done)
 
 
 def test_only_the_clusters_own_rollback_fires_and_only_for_a_while():
@@ -193,8 +195,8 @@ def test_a_failed_backup_is_a_failed_job_unless_its_lost_node_explains_it():
     job = evolve(job, spec=evolve(job.spec, backup=BackupSpec(volume="data", node="b")))
     failure = {"phase": RunPhase.FAILED, "reason": RunReason.BACKUP_FAILED}
     runs = [Run(service_id=job.id, started_at_ms=NOW_MS, **failure)]
-    assert ["+job_failed/backup"] == Cluster().told(view([BACK], [job], runs=runs))
-    assert ["+node_lost/b"] == Cluster().told(view([DOWN], [job], runs=runs))
+    assert ["+job_failed/backup"] == Cluster().reported(view([BACK], [job], runs=runs))
+    assert ["+node_lost/b"] == Cluster().reported(view([DOWN], [job], runs=runs))
 
 
 def test_a_lost_node_is_one_message_and_an_effect_that_outlasts_it_is_told_later():
@@ -202,13 +204,13 @@ def test_a_lost_node_is_one_message_and_an_effect_that_outlasts_it_is_told_later
     apps = [service(f"app{n}", depends_on=(Dependency(service="db"),)) for n in range(20)]
     tasks = [task(db, 1, DOWN), *(one for app in apps for one in crashed(app))]
     cluster = Cluster()
-    assert ["+node_lost/b"] == cluster.told(view([UP, DOWN], [db, *apps], tasks))
+    assert ["+node_lost/b"] == cluster.reported(view([UP, DOWN], [db, *apps], tasks))
     assert {"", "node_lost/b"} == {one.cause for one in cluster.view.alerts.values()}
-    assert [] == cluster.told(view([UP, DOWN], [db, *apps], tasks), hour := 3_600_000)
-    assert ["-node_lost/b"] == cluster.told(view([UP, BACK], [db, *apps], tasks), hour)
+    assert [] == cluster.reported(view([UP, DOWN], [db, *apps], tasks), hour := 3_600_000)
+    assert ["-node_lost/b"] == cluster.reported(view([UP, BACK], [db, *apps], tasks), hour)
     one_left = view([UP, BACK], [db, *apps], tasks[:5])
-    assert [] == cluster.told(one_left, hour + RECOVERY_MS - 1)
-    assert ["+crash_loop/app0"] == cluster.told(one_left, hour + RECOVERY_MS)
+    assert [] == cluster.reported(one_left, hour + RECOVERY_MS - 1)
+    assert ["+crash_loop/app0"] == cluster.reported(one_left, hour + RECOVERY_MS)
 
 
 def test_a_lost_node_explains_its_stacks_for_a_while_and_no_others():
@@ -221,7 +223,9 @@ def test_a_lost_node_explains_its_stacks_for_a_while_and_no_others():
 
 def test_a_crashing_dependency_explains_its_dependents():
     db, web = service("db"), service("web", depends_on=(Dependency(service="db"),))
-    assert ["+crash_loop/db"] == Cluster().told(view([UP], [db, web], crashed(db) + crashed(web)))
+    assert ["+crash_loop/db"] == Cluster().reported(
+        view([UP], [db, web], crashed(db) + crashed(web))
+    )
 
 
 def lost(count):
@@ -262,7 +266,7 @@ def test_a_receiver_that_fails_for_days_has_two_messages_in_order():
 def test_a_new_receiver_learns_what_fires_and_the_last_one_takes_all_rows_along(monkeypatch):
     monkeypatch.setattr(handlers, "MAX_RECEIVERS", 2)
     cluster = Cluster()
-    cluster.told(lost(2))
+    cluster.reported(lost(2))
     cluster.do(receiver("mail"))
     assert [("mail", 2)] == [
         (n.receiver, len(n.changes)) for n in cluster.view.notifications.values()

@@ -56,9 +56,9 @@ def hurry(monkeypatch):
 async def alerting(tmp_path, count, client=OPS_PEER):
     """Managers with their notifiers. `kill` ends a manager together with its notifier."""
     async with managers(tmp_path, count, clients=(client,)) as cluster:
-        await until(lambda: all(one.seat for one in cluster.members))
+        await until(lambda: all(one.manager_node for one in cluster.members))
         parts = {
-            one: cluster.tasks.create_task(notifier.Notifier(one.seat, "prod").run())
+            one: cluster.tasks.create_task(notifier.Notifier(one.manager_node, "prod").run())
             for one in cluster.members
         }
 
@@ -74,7 +74,7 @@ async def alerting(tmp_path, count, client=OPS_PEER):
 
 
 def view_of(manager):
-    return manager.seat.driver.hub.view
+    return manager.manager_node.driver.feed.view
 
 
 async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends(
@@ -135,7 +135,9 @@ async def test_receivers_are_added_tested_replaced_and_removed(tmp_path, capsys,
         sealed = {"sealed": row.sealed, "digest": row.digest, "key_id": row.key_id}
         sealed |= dict.fromkeys(("version", "created_at_ms", "updated_at_ms"), 1)
         with pytest.raises(Invalid, match="reserved"):
-            cluster.members[0].seat.vault.opened(Secret(name=SEALED_RECEIVER + "ops", **sealed))
+            cluster.members[0].manager_node.encryption.opened(
+                Secret(name=SEALED_RECEIVER + "ops", **sealed)
+            )
 
         assert 3 == (await run("add", "no name", "--webhook", hook.url))[0]
         assert 2 == (await run("add", "ops"))[0]

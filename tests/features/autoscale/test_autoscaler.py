@@ -38,8 +38,8 @@ class Connections(Source):
 
 
 def steps_on(manager: Manager) -> list[tuple[int, int, int]]:
-    assert manager.seat is not None
-    rows = manager.seat.driver.hub.view.scalings.values()
+    assert manager.manager_node is not None
+    rows = manager.manager_node.driver.feed.view.scalings.values()
     return [(step.number, step.before, step.after) for row in rows for step in row.steps]
 
 
@@ -49,12 +49,12 @@ async def test_a_change_of_leader_neither_forgets_nor_repeats_a_step(tmp_path, m
     load = Connections(20)
     async with managers(tmp_path, clients=(OPS_PEER,)) as cluster, asyncio.TaskGroup() as group:
         await cluster.leads()
-        await until(lambda: all(member.seat for member in cluster.members))
+        await until(lambda: all(member.manager_node for member in cluster.members))
         parts, running = {}, {}
         for member in cluster.members:
-            assert member.seat
+            assert member.manager_node
             assert member.endpoint
-            parts[member] = autoscaler.Autoscaler(member.seat, member.endpoint, [load])
+            parts[member] = autoscaler.Autoscaler(member.manager_node, member.endpoint, [load])
             running[member] = group.create_task(parts[member].run())
         await cluster.members[0].read()
         assert load.asked == 0, "a cluster without autoscaling measures nothing"

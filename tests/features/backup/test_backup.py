@@ -32,15 +32,15 @@ def remembered(cluster: Managers) -> dict[Index, View]:
     """Every state that the managers publish from now on, by index."""
     views: dict[Index, View] = {}
     for member in cluster.members:
-        assert member.seat is not None
-        hub = member.seat.driver.hub
-        publish = hub.publish
+        assert member.manager_node is not None
+        feed = member.manager_node.driver.feed
+        publish = feed.publish
 
         def note(view: View, changed: object, publish=publish) -> None:
             views[view.index] = view
             publish(view, changed)
 
-        hub.publish = note
+        feed.publish = note
     return views
 
 
@@ -50,7 +50,7 @@ async def write(cluster: Managers, until_done: asyncio.Event) -> None:
     while not until_done.is_set():
         number += 1
         leader = await cluster.leads()
-        assert leader.seat is not None
+        assert leader.manager_node is not None
         await leader.propose(idle_service(f"s{number}"))
         data = number.to_bytes(4, "big") * 200
         await leader.propose(PutConfig(name=f"c{number}", data=data))
@@ -79,11 +79,11 @@ async def test_a_backup_under_load_has_the_sources_fingerprint(
         done.set()
     assert "backed up the state at entry" in capsys.readouterr().err
     assert 0 == main(["cluster", "backup", "--verify", str(file), key_file, "-o", "json"])
-    told = json.loads(capsys.readouterr().out)
-    source = views[Index(told["index"])]
-    assert len(source.services) == told["services"] > 10
-    assert len(source.configs) == told["configs"] > 10
-    digest = bytes.fromhex(told["fingerprint"])
+    reported = json.loads(capsys.readouterr().out)
+    source = views[Index(reported["index"])]
+    assert len(source.services) == reported["services"] > 10
+    assert len(source.configs) == reported["configs"] > 10
+    digest = bytes.fromhex(reported["fingerprint"])
     expected = state_fingerprint(source)
     assert Fingerprint(expected.kind, source.index, digest) == expected
     assert file.stat().st_mode & 0o777 == 0o600
@@ -99,10 +99,12 @@ def state_at_start(manager: Manager, cluster: Managers, directory: Path) -> Rest
 
 async def store_secrets(leader: Manager) -> tuple[Sealed, RegistryLogin]:
     """Store a secret, a login for a registry, and a client's token."""
-    assert leader.seat is not None
-    sealed = await leader.seat.vault.seal("db", b"correct horse")
+    assert leader.manager_node is not None
+    sealed = await leader.manager_node.encryption.seal("db", b"correct horse")
     await leader.propose(PutSecret(name="db", **asdict(sealed)))
-    fields = asdict(await leader.seat.vault.seal(sealed_name("registry.test"), b"sesame"))
+    fields = asdict(
+        await leader.manager_node.encryption.seal(sealed_name("registry.test"), b"sesame")
+    )
     login = RegistryLogin(host="registry.test", username="ada", **fields)
     await leader.propose(PutRegistryLogin(login=login))
     await new_secret(leader, await new_client(leader, "anna"), CredentialKind.TOKEN)
@@ -115,14 +117,14 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
     file = tmp_path / "now.backup"
     async with managers(tmp_path, clients=(OPS_PEER,)) as cluster:
         leader = await cluster.leads()
-        seat = leader.seat
-        assert seat is not None
+        manager_node = leader.manager_node
+        assert manager_node is not None
         sealed, login = await store_secrets(leader)
-        authority = await seat.vault.derived(b"tls")
+        authority = await manager_node.encryption.derived(b"tls")
         views = remembered(cluster)
         await leader.propose(idle_service("web"))
         assert 0 == await cluster.command("cluster", "backup", str(file), key_file)
-        views[seat.driver.hub.view.index] = seat.driver.hub.view
+        views[manager_node.driver.feed.view.index] = manager_node.driver.feed.view
     with file.open("rb") as data:
         reader = BackupReader(data, Secret.key_file(b"k" * 32))
         slices = list(reader.slices())
@@ -140,13 +142,16 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         assert state_fingerprint(views[made.view.index]) == state_fingerprint(made.view)
         first.start()
         await until(lambda: first.role == "Leader")
-        assert first.seat is not None
+        assert first.manager_node is not None
         view = await first.read()
         assert view.service_named("web") is not None
-        assert b"correct horse" == first.seat.vault.opened(view.secrets["db"])
-        assert (authority, 0) == (await first.seat.vault.derived(b"tls"), len(view.credentials))
+        assert b"correct horse" == first.manager_node.encryption.opened(view.secrets["db"])
+        assert (authority, 0) == (
+            await first.manager_node.encryption.derived(b"tls"),
+            len(view.credentials),
+        )
         login = view.registry_logins[login.host]
-        assert b"sesame" == first.seat.vault.unsealed(
+        assert b"sesame" == first.manager_node.encryption.unsealed(
             sealed_name(login.host), login.sealed, login.key_id
         )
         assert {first.keys.id} == view.secrets_keys[sealed.key_id].sealed_for.keys()

@@ -67,7 +67,7 @@ async def test_a_restored_cluster_gives_its_keys_only_to_nodes_with_an_entry(
     async with managers(tmp_path, count=1, clients=(OPS_PEER,)) as cluster:
         old = await cluster.leads()
         sealed = await _answered(
-            lambda: old.seat.vault.seal("entry/certificate/a.test", b"private")
+            lambda: old.manager_node.encryption.seal("entry/certificate/a.test", b"private")
         )
         key = SealedKey(sealed=sealed.sealed, key_id=sealed.key_id)
         issued = Issued(chain="chain", key=key, authority="", not_before_ms=0, not_after_ms=1)
@@ -88,7 +88,7 @@ async def test_a_restored_cluster_gives_its_keys_only_to_nodes_with_an_entry(
         new.start()
         await cluster.leads()
         await new.read()
-        CertificateKeeper(new.seat, new.endpoint)
+        CertificateKeeper(new.manager_node, new.endpoint)
         with pytest.raises(Denied, match="n1 runs no entry"):
             await keys_for(new)
         await run_entry(new)

@@ -34,9 +34,9 @@ async def test_a_new_leader_repeats_an_add_under_the_same_name(
     (hangs := tmp_path / "hangs").touch()
     (noted := tmp_path / "add").touch()
     async with managers(tmp_path, 3, clients=(OPS_PEER,)) as cluster:
-        await until(lambda: all(one.seat for one in cluster.members))
+        await until(lambda: all(one.manager_node for one in cluster.members))
         parts = {
-            one: cluster.tasks.create_task(keeper.PoolKeeper(one.seat, "test").run())
+            one: cluster.tasks.create_task(keeper.PoolKeeper(one.manager_node, "test").run())
             for one in cluster.members
         }
         try:
@@ -47,11 +47,11 @@ async def test_a_new_leader_repeats_an_add_under_the_same_name(
             parts[dead := await cluster.leads()].cancel()
             await dead.stop()
             hangs.unlink()
-            hub = (await cluster.leads(not_=dead)).seat.driver.hub
-            await until(lambda: hub.view.node_pools["p"].state.nodes[0].phase is PoolPhase.JOINING)
+            feed = (await cluster.leads(not_=dead)).manager_node.driver.feed
+            await until(lambda: feed.view.node_pools["p"].state.nodes[0].phase is PoolPhase.JOINING)
 
             requests = [json.loads(line) for line in noted.read_text().splitlines()]
-            (one,) = hub.view.node_pools["p"].state.nodes
+            (one,) = feed.view.node_pools["p"].state.nodes
             tokens = [request.pop("token") for request in requests]
             assert len(requests) == len(set(tokens)) >= 2
             assert all(request == requests[0] for request in requests)
@@ -59,7 +59,7 @@ async def test_a_new_leader_repeats_an_add_under_the_same_name(
 
             first, pair = token_in(decode(JOIN_TOKEN, tokens[0])), keys.generate()
             await asyncio.to_thread(ask_to_join, first, pair, one.name, "", PATIENCE_S)
-            await until(lambda: hub.view.node_pools["p"].state.nodes[0].node_id == pair.id)
+            await until(lambda: feed.view.node_pools["p"].state.nodes[0].node_id == pair.id)
             capsys.readouterr()
             assert 0 == await cluster.command("events", "--filter", "kind=pool", "-o", "json")
             events = [json.loads(line)["event"] for line in capsys.readouterr().out.splitlines()]

@@ -30,7 +30,7 @@ def reads_what_is_there(patch: pytest.MonkeyPatch) -> None:
     """A manager serves reads without asking who leads."""
 
     async def read(proposals: Proposals) -> View:
-        return proposals._driver.hub.view
+        return proposals._driver.feed.view
 
     patch.setattr(Proposals, "read", read)
 
@@ -91,7 +91,7 @@ def reads_before_it_applies(patch: pytest.MonkeyPatch) -> None:
 
     async def read(proposals: Proposals) -> View:
         await proposals.confirm()
-        return proposals._driver.hub.view
+        return proposals._driver.feed.view
 
     patch.setattr(Proposals, "read", read)
 

@@ -42,9 +42,9 @@ def counts_from_its_own_beginning(patch: pytest.MonkeyPatch) -> None:
     seen: dict[tuple[TaskId, int], int] = {}
 
     def healthy_by_ms(
-        whatif: PassState, _: object, __: object, task: Task, policy: UpdatePolicy
+        state: PassState, _: object, __: object, task: Task, policy: UpdatePolicy
     ) -> int:
-        first_ms = seen.setdefault((task.id, whatif.view.term), whatif.now_ms)
+        first_ms = seen.setdefault((task.id, state.view.term), state.now_ms)
         return first_ms + round(policy.healthy_deadline_s * 1_000)
 
     patch.setattr(rollout, "_healthy_by_ms", healthy_by_ms)

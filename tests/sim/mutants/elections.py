@@ -25,7 +25,7 @@ def votes_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RaftState, "become_follower", become_follower)
 
 
-def takes_wishes_for_votes(patch: pytest.MonkeyPatch) -> None:
+def takes_pre_votes_for_votes(patch: pytest.MonkeyPatch) -> None:
     """What was granted in the pre-vote counts in the election."""
     right = election.on_vote_reply
 

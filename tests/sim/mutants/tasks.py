@@ -21,23 +21,23 @@ class _Hasty:
         self._driver, self.propose = right._driver, right.propose
 
     async def read(self) -> View:
-        return self._driver.hub.view
+        return self._driver.feed.view
 
 
 def believes_a_stale_manager(patch: pytest.MonkeyPatch) -> None:
     """A manager that lags tells an old full set, and the agent ignores what is newer."""
-    begin, take = AgentSessions.__init__, Supervisor.told
+    begin, take = AgentSessions.__init__, Supervisor.assign
 
     def begin_hastily(sessions: AgentSessions, *arguments: Any) -> None:
         begin(sessions, *arguments)
         sessions._proposals = _Hasty(sessions._proposals)  # type: ignore[assignment]
 
-    def told(agent: Supervisor, change: AssignmentChange) -> None:
+    def assign(agent: Supervisor, change: AssignmentChange) -> None:
         agent._heard = Index(0)
         take(agent, change)
 
     patch.setattr(AgentSessions, "__init__", begin_hastily)
-    patch.setattr(Supervisor, "told", told)
+    patch.setattr(Supervisor, "assign", assign)
 
 
 def forgets_what_it_finds(patch: pytest.MonkeyPatch) -> None:
@@ -56,7 +56,7 @@ def lets_time_stand(patch: pytest.MonkeyPatch) -> None:
     """Log time waits for this leader's clock where an earlier leader's was ahead."""
 
     def log_time_ms(proposals: Proposals) -> int:
-        return max(proposals._driver.hub.view.clock_ms, proposals._wall_ms())
+        return max(proposals._driver.feed.view.clock_ms, proposals._wall_ms())
 
     patch.setattr(Proposals, "log_time_ms", log_time_ms)
 

@@ -73,9 +73,9 @@ class Etcd:
         """The member that all living ones take for the leader."""
         deadline = time.monotonic() + PATIENCE_S
         while time.monotonic() < deadline:
-            told = {member: _status(member) for member in self._processes}
-            leaders = {status.leader if status else None for status in told.values()}
-            ids = {status.id: member for member, status in told.items() if status}
+            reported = {member: _status(member) for member in self._processes}
+            leaders = {status.leader if status else None for status in reported.values()}
+            ids = {status.id: member for member, status in reported.items() if status}
             if len(leaders) == 1 and (leader := leaders.pop()) in ids:
                 return ids[leader]
             time.sleep(0.05)

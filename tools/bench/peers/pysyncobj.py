@@ -46,8 +46,8 @@ class PySyncObj:
         """The node that all take for the leader."""
         deadline = time.monotonic() + PATIENCE_S
         while time.monotonic() < deadline:
-            told = {self._ask(number, ["leader"]) for number in range(NODES)}
-            if len(told) == 1 and (port := told.pop()) is not None:
+            reported = {self._ask(number, ["leader"]) for number in range(NODES)}
+            if len(reported) == 1 and (port := reported.pop()) is not None:
                 return int(port) - FIRST_PORT
             time.sleep(0.1)
         raise TimeoutError("PySyncObj has no leader")

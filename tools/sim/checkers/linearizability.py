@@ -114,9 +114,9 @@ REGISTER = Model(initial=None, apply=_register)
 
 def _describe(operation: Operation) -> str:
     until = "?" if operation.returned is None else f"{operation.returned:g}"
-    told = "" if operation.returned is None else f" -> {operation.result!r}"
+    result = "" if operation.returned is None else f" -> {operation.result!r}"
     what = operation.kind if operation.value is None else f"{operation.kind} {operation.value!r}"
-    return f"{operation.invoked:g}..{until} {operation.client}: {what}{told}"
+    return f"{operation.invoked:g}..{until} {operation.client}: {what}{result}"
 
 
 @frozen

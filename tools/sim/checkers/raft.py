@@ -225,10 +225,10 @@ class RaftChecker:
 
         `_acknowledges` checks that acknowledged entries are durable.
         """
-        told = self._acked.get((term, leader, peer), Index(0))
-        if match > told:
+        known = self._acked.get((term, leader, peer), Index(0))
+        if match > known:
             raise Violation(
-                f"{leader} believes that {peer} holds {match} in term {term}, and was told {told}"
+                f"{leader} believes that {peer} holds {match} in term {term}, and was told {known}"
             )
 
     def _stops_at_changes(self, status: RaftStatus) -> None:
@@ -288,8 +288,8 @@ class RaftChecker:
             before = Index(entry.index - 1)
             previous = start_term if before == start else log[before]
             seen = (entry.data, previous)
-            told = self._entry_at.setdefault((entry.index, entry.term), seen)
-            if told != seen:
+            known = self._entry_at.setdefault((entry.index, entry.term), seen)
+            if known != seen:
                 raise Violation(f"{node} has another entry {entry.index}/{entry.term} than others")
             log[entry.index] = entry.term
             if entry.kind is EntryKind.CONF_CHANGE:
@@ -297,8 +297,8 @@ class RaftChecker:
 
     def _commit(self, node: NodeId, term: Term, entry: Entry) -> None:
         """Check State Machine Safety: all nodes commit the same entry at an index."""
-        told = self.committed.get(entry.index)
-        if told is None:
+        known = self.committed.get(entry.index)
+        if known is None:
             if entry.index != len(self.committed) + 1:
                 raise Violation(f"{node} commits {entry.index} after {len(self.committed)}")
             self.committed[entry.index] = (entry.term, entry.data)
@@ -306,9 +306,9 @@ class RaftChecker:
             if entry.kind is EntryKind.CONF_CHANGE:
                 conf = _changed(self.conf, confchange.decode(entry.data))
                 self.confs.append((entry.index, conf))
-        elif told != (entry.term, entry.data):
+        elif known != (entry.term, entry.data):
             raise Violation(
-                f"{node} commits {entry.index} of term {entry.term}, another did of {told[0]}"
+                f"{node} commits {entry.index} of term {entry.term}, another did of {known[0]}"
             )
 
     def _see_commit(self, status: RaftStatus, known: int) -> None:

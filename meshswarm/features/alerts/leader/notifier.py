@@ -39,8 +39,8 @@ class Notifier:
     """A part of each manager."""
 
     def __init__(self, manager: ManagerNode, cluster_name: str) -> None:
-        self._driver, self._feed = manager.driver, manager.driver.hub
-        self._proposals, self._vault = manager.proposals, manager.vault
+        self._driver, self._feed = manager.driver, manager.driver.feed
+        self._proposals, self._encryption = manager.proposals, manager.encryption
         self._cluster = cluster_name
 
     async def run(self) -> None:
@@ -149,7 +149,7 @@ class Notifier:
         """Return why the receiver did not accept the message; empty if it did."""
         bound_to = SEALED_RECEIVER + receiver.name
         try:
-            target = self._vault.unsealed(bound_to, receiver.sealed, receiver.key_id).decode()
+            target = self._encryption.unsealed(bound_to, receiver.sealed, receiver.key_id).decode()
             async with asyncio.timeout(DELIVERY_S):
                 if receiver.kind is ReceiverKind.COMMAND:
                     return await command.run(target.split("\0"), body)

@@ -54,10 +54,10 @@ class Autoscaler:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        with self._driver.hub.watching(frozenset({Table.SERVICES})) as watch:
+        with self._driver.feed.watching(frozenset({Table.SERVICES})) as watch:
             while True:
                 watch.take()
-                if not self._services(self._driver.hub.view):
+                if not self._services(self._driver.feed.view):
                     await watch.wait()
                     await asyncio.sleep(GATHER_S)
                 elif self._driver.core.leads:
@@ -88,7 +88,7 @@ class Autoscaler:
         try:
             async with asyncio.TaskGroup() as group:
                 polls = [group.create_task(self._poll(s), name="measures") for s in self._sources]
-                while self._driver.core.leads and self._services(self._driver.hub.view):
+                while self._driver.core.leads and self._services(self._driver.feed.view):
                     self._news.clear()
                     await self._look()
                     with suppress(TimeoutError):
@@ -103,7 +103,7 @@ class Autoscaler:
 
     async def _poll(self, source: Source) -> None:
         while True:
-            view = self._driver.hub.view
+            view = self._driver.feed.view
             try:
                 async with asyncio.timeout(FRESH_S):
                     measured = await source.measure(view, self._services(view))
@@ -127,7 +127,7 @@ class Autoscaler:
 
     async def _look(self) -> None:
         """Decide for each service, and propose all steps together."""
-        ids = [service.id for service in self._services(self._driver.hub.view)]
+        ids = [service.id for service in self._services(self._driver.feed.view)]
         self._histories = {key: self._histories.get(key) or History() for key in ids}
         self.verdicts = {key: self.verdicts[key] for key in ids if key in self.verdicts}
         async with asyncio.TaskGroup() as steps:
@@ -142,7 +142,7 @@ class Autoscaler:
                 await asyncio.sleep(0)
 
     def _decide(self, service_id: ServiceId) -> StepReplicas | None:
-        view = self._driver.hub.view
+        view = self._driver.feed.view
         service = view.services.get(service_id)
         if service is None or service.spec.autoscale is None:
             return None

@@ -74,7 +74,7 @@ class EntrySource(Source):
     async def _wake(self, request: Request) -> Reply:
         """Note services that requests wait for, or pass them on to the leader once."""
         services, is_passed_on = codec.structure(request.body, tuple[list[ServiceId], bool])
-        core, rows = self._driver.core, self._driver.hub.view.services
+        core, rows = self._driver.core, self._driver.feed.view.services
         if core.leads:
             specs = {key: rows[key].spec for key in services if key in rows}
             if asleep := {k for k, one in specs.items() if goes_to_zero(one) and not one.replicas}:

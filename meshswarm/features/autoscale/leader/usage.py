@@ -78,9 +78,9 @@ class UsageSource(Source):
             request = UsageRequest(tasks=tuple(by_node[node_id][start : start + MAX_ASKED_TASKS]))
             link = await self._reach(node_id)
             reply = await link.call(USAGE_METHOD, codec.unstructure(request), timeout_s=ANSWER_S)
-            told: Sample = codec.structure(reply.body, UsageAnswer, lenient=True).tasks
+            sample: Sample = codec.structure(reply.body, UsageAnswer, lenient=True).tasks
             # A node has no say about the tasks of other nodes.
-            return {task_id: told[task_id] for task_id in request.tasks if task_id in told}
+            return {task_id: sample[task_id] for task_id in request.tasks if task_id in sample}
 
         parts = [
             (node_id, start)

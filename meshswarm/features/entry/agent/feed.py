@@ -104,11 +104,11 @@ class EntryFeed:
     def _running(self) -> Iterator[tuple[Held, FileUse]]:
         """Yield the running tasks of the entry, each with the config with which it started."""
         for record in self._records().values():
-            told, held = record.assignment, record.held
-            if told is None or held is None or told.task.service_name != ENTRY:
+            assignment, held = record.assignment, record.held
+            if assignment is None or held is None or assignment.task.service_name != ENTRY:
                 continue
             if held.state is HeldState.RUNNING and (held.address or held.published):
-                yield from ((held, use) for use in told.spec.files[:1] if use.source == ENTRY)
+                yield from ((held, use) for use in assignment.spec.files[:1] if use.source == ENTRY)
 
     def _publisher(self, held: Held, use: FileUse) -> Publisher:
         address, known = address_of(held, PORTS["http"]), self._publishers.get(held.task_id)

@@ -48,7 +48,7 @@ class CertificateKeeper:
     def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:
         self._driver = manager.driver
         self._proposals = manager.proposals
-        self._vault = manager.vault
+        self._encryption = manager.encryption
         self._routes = manager.sessions.routes
         self._wanted: tuple[object, frozenset[str]] = (None, frozenset())
         self._unsaved: tuple[Order, Result] | None = None
@@ -62,7 +62,7 @@ class CertificateKeeper:
             core = self._driver.core
             try:
                 if self._unsaved is None and core.leader == core.id:
-                    await self._look(self._driver.hub.view)
+                    await self._look(self._driver.feed.view)
                 if self._unsaved is not None:
                     await self._save(*self._unsaved)
                     self._unsaved = None
@@ -144,11 +144,11 @@ class CertificateKeeper:
         return Reply(None, (codec.encode(pairs),))
 
     async def _seal(self, name: str, key: bytes) -> SealedKey:
-        sealed = await self._vault.seal(name, key)
+        sealed = await self._encryption.seal(name, key)
         return SealedKey(sealed=sealed.sealed, key_id=sealed.key_id)
 
     def _opened(self, name: str, key: SealedKey) -> bytes:
-        return self._vault.unsealed(name, key.sealed, key.key_id)
+        return self._encryption.unsealed(name, key.sealed, key.key_id)
 
 
 def _bound_to(name: str) -> str:

@@ -77,7 +77,7 @@ class Room:
 
     def __init__(self, view: View, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
-        self._whatif = PassState(view, now_ms)
+        self._state = PassState(view, now_ms)
         self._open = [node for node in view.sorted_nodes() if _is_open(node)]
 
     def demand(self, pool: NodePool) -> Demand:
@@ -128,7 +128,7 @@ class Room:
             return ""
         closed = evolve(node, availability=Availability.DRAIN)
         without = PassState(evolve(view, nodes=view.nodes.set(node.id, closed)), self._now_ms)
-        without.loads = self._whatif.loads
+        without.loads = self._state.loads
         packing = _Packing(without, [one for one in self._open if one.id != node.id], {})
         for group in self._groups(task for task in tasks if not self._has_successor(task)):
             if packing.place(group, len(group.tasks)):
@@ -152,7 +152,7 @@ class Room:
                     and (is_down or not obstacle(view, Slot(number=task.slot, tasks=(task,))))
                 )
         for task in filter(self._is_placed_alone, tasks):
-            home = home_of_task(self._whatif, task)
+            home = home_of_task(self._state, task)
             if home is None or not home.is_firm:
                 yield task
 
@@ -164,7 +164,7 @@ class Room:
     def _has_successor(self, task: Task) -> bool:
         if not task.slot:
             return False
-        rows = self._whatif.slots_of(task.service_id).rows_of([task.slot])
+        rows = self._state.slots_of(task.service_id).rows_of([task.slot])
         return any(other.is_live and other.node_id != task.node_id for other in rows)
 
     def _groups(self, tasks: Iterable[Task]) -> list[_Group]:
@@ -207,8 +207,8 @@ def sample_of(view: View, pool: NodePool) -> Node | None:
 class _Packing:
     """Puts tasks on the first node that the scheduler's filters accept, and counts their load."""
 
-    def __init__(self, whatif: PassState, nodes: list[Node], loads: dict[NodeId, Load]) -> None:
-        self._whatif, self._nodes, self._loads = whatif, nodes, loads
+    def __init__(self, state: PassState, nodes: list[Node], loads: dict[NodeId, Load]) -> None:
+        self._state, self._nodes, self._loads = state, nodes, loads
         self._placed: dict[str, Counter[int]] = {}
         """For each service, how many tasks each position in `nodes` got."""
 
@@ -226,7 +226,7 @@ class _Packing:
         Copies of the node in `more` are added as long as they take tasks.
         """
         spec, name, weight = group.spec, group.name, more_of(group.spec, group.name)
-        skew = skew_of(self._whatif, spec, name, [task.id for task in group.tasks])
+        skew = skew_of(self._state, spec, name, [task.id for task in group.tasks])
         placed = self._placed.setdefault(name, Counter())
         if skew is not None:
             for known in placed.elements():
@@ -239,7 +239,7 @@ class _Packing:
                 self._nodes.append(evolve(more[0], id=NodeId(f"new-{position}")))
                 self._loads[self._nodes[-1].id] = more[1]
             node = self._nodes[position]
-            load = self._loads.get(node.id) or self._whatif.load_of(node.id)
+            load = self._loads.get(node.id) or self._state.load_of(node.id)
             if refusal(node, spec, load, name) or (skew is not None and skew.against(node)):
                 position += 1
                 continue

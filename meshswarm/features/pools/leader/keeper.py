@@ -63,7 +63,7 @@ class PoolKeeper:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        with self._driver.hub.watching(frozenset({Table.NODE_POOLS})) as watch:
+        with self._driver.feed.watching(frozenset({Table.NODE_POOLS})) as watch:
             async with asyncio.TaskGroup() as calls:
                 while True:
                     pools = watch.take()[0].node_pools
@@ -87,7 +87,7 @@ class PoolKeeper:
         work = self._work.setdefault(name, _Work({}, asyncio.get_running_loop().time()))
         try:
             await self._step(name, work)
-            pool = self._driver.hub.view.node_pools.get(name)
+            pool = self._driver.feed.view.node_pools.get(name)
             for node, verb in self._due(pool, work) if pool else ():
                 work.calls[node] = calls.create_task(self._call(name, verb, node), name="provider")
         except MeshswarmError as error:  # the answers stay, and the next look tries again
@@ -97,7 +97,7 @@ class PoolKeeper:
 
     async def _step(self, name: str, work: _Work) -> None:
         """Store the pool's next step, with the answers that have come."""
-        view: View = self._driver.hub.view
+        view: View = self._driver.feed.view
         pool = view.node_pools.get(name)
         if pool is None:
             return
@@ -109,7 +109,7 @@ class PoolKeeper:
         step = (await asyncio.to_thread(decide_pool, view, pool, now_ms, answers, leading_ms)).step
         self._deciding_s += clock() - began_s
         if step is not None:
-            check_step(self._driver.hub.view, step)
+            check_step(self._driver.feed.view, step)
             await self._proposals.propose(step)
             for event in step.events:
                 log.info("%s pool=%s node=%s: %s", event.event, name, event.node, event.message)

@@ -85,7 +85,7 @@ class Output:
         self, since_ms: int, count: int, *, follow: bool = False, tail: int | None = None
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
         """Yield the engine's frames, at most `count` at a time."""
-        wish = functools.partial(
+        read_logs = functools.partial(
             self.engine.logs,
             self.container,
             has_terminal=self.has_terminal,
@@ -93,7 +93,7 @@ class Output:
             tail=tail,
             since_ms=since_ms,
         )
-        stream = await self.calls.run(wish)
+        stream = await self.calls.run(read_logs)
         try:
             while frames := await self.calls.run(next_of, stream, count):
                 yield frames

@@ -137,14 +137,14 @@ def _archive(
 def _kill(engine: Engine, container: str, made: str) -> None:
     """Kill the exec session's command, if it is certain to be a process of this host."""
     with contextlib.suppress(RuntimeFailure, OSError):
-        told = engine.look_at_exec(made)
+        inspected = engine.look_at_exec(made)
         for _ in range(CODE_POLLS - 1):
-            if told["Pid"] or not told["Running"]:
+            if inspected["Pid"] or not inspected["Running"]:
                 break
             time.sleep(CODE_POLL_S)  # output can arrive before the engine knows the process
-            told = engine.look_at_exec(made)
-        if told["Running"] and told["Pid"]:
-            mark = procfs.mark_of(told["Pid"])
+            inspected = engine.look_at_exec(made)
+        if inspected["Running"] and inspected["Pid"]:
+            mark = procfs.mark_of(inspected["Pid"])
             if mark and container in Path(f"/proc/{mark.pid}/cgroup").read_text():
                 procfs.kill_session(mark)
 
@@ -212,9 +212,9 @@ class CommandPipe:
     async def end(self) -> int:
         """Return the exit code, which the engine knows shortly after the end of the output."""
         for _ in range(CODE_POLLS):
-            told = await self._pool.run(self._engine.look_at_exec, self._made)
-            if not told["Running"] and told["ExitCode"] is not None:
-                return int(told["ExitCode"])
+            inspected = await self._pool.run(self._engine.look_at_exec, self._made)
+            if not inspected["Running"] and inspected["ExitCode"] is not None:
+                return int(inspected["ExitCode"])
             await asyncio.sleep(CODE_POLL_S)
         return CODE_UNKNOWN
 
