@@ -39,7 +39,8 @@ def digest_id(*parts: str | bytes | int) -> str:
         raw = part if isinstance(part, bytes) else str(part).encode()
         digest.update(len(raw).to_bytes(4, "big"))
         digest.update(raw)
-    return base64.b32encode(digest.digest()).decode().lower()[:ID_LENGTH]
+    needed = digest.digest()[:10]  # base32 encodes five bytes at a time, and slowly
+    return base64.b32encode(needed).decode().lower()[:ID_LENGTH]
 
 
 def node_id_of(public_key: bytes) -> NodeId:

@@ -36,8 +36,11 @@ class Ordered(Generic[T]):
 
     def discard(self, value: T) -> None:
         """Remove the value, if it is there."""
-        if value in self:
-            del self._values[bisect_left(self._values, value)]
+        values = self._values
+        if values and value <= values[-1]:
+            place = bisect_left(values, value)
+            if values[place] == value:
+                del values[place]
 
     def count_from(self, least: T) -> int:
         """Return how many values are not smaller than this one."""

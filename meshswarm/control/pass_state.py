@@ -258,9 +258,10 @@ class PassState:
         The cache never gets these changes, since they may not be committed.
         """
         before, touched = self.before, self._transaction.touched
-        for one, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
-            self._changed_on.setdefault(one, set()).update(task_ids)
-        self._sorted_in = len(touched)
+        if self._sorted_in != len(touched):
+            for one, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
+                self._changed_on.setdefault(one, set()).update(task_ids)
+            self._sorted_in = len(touched)
         load = self._kept.loads.of(self.before, node_id)
         if node_id not in self._changed_on:
             return load

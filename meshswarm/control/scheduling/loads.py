@@ -4,7 +4,7 @@ A node's load depends only on its tasks' rows. So only changed rows are counted 
 of a pass does not grow with the number of tasks on a node.
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection, Container, Iterable
 from typing import TypeVar
 
@@ -278,8 +278,8 @@ def _counted(view: View, rows: Iterable[Task]) -> Load:
     tasks = cpus = memory = weighed_cpus = weighed_memory = 0
     ports: tuple[Port, ...] = ()
     ingress: Map[SharedPort, int] = Map()
-    services: Counter[str] = Counter()
-    stopping: Counter[str] = Counter()
+    services: defaultdict[str, int] = defaultdict(int)
+    stopping: defaultdict[str, int] = defaultdict(int)
     shunned: frozenset[str] = frozenset()
     devices: tuple[DeviceGrant, ...] = ()
     for task in rows:

@@ -232,17 +232,22 @@ def _groups(
     members = {}
     revisions = state.view.revisions[service.id]
     everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
-    if followers_of(state.view, service.spec.name):
+    if followers := followers_of(state.view, service.spec.name):
         for one in everyone:
             beside = tasks_beside(state.view, service.spec.name, one.slot)
             stopping.setdefault(one.slot, []).extend(beside)
+    has_volumes = bool(state.view.held_volumes or followers) or any(
+        row.task.mounts for row in revisions.values()
+    )
+    home, locked = None, UNLOCKED
     for one in everyone:
         leaving = stopping.get(one.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
-        home = home_of(state, service, one.slot, revisions[one.revision].task)
-        locked = locked_nodes(state.view, revisions[one.revision].task, service.spec.name, one.slot)
-        if home is not None and home.transfer:
-            locked |= home.nodes
+        if has_volumes:
+            spec = revisions[one.revision].task
+            home = home_of(state, service, one.slot, spec)
+            locked = locked_nodes(state.view, spec, service.spec.name, one.slot)
+            locked |= home.nodes if home is not None and home.transfer else UNLOCKED
         members.setdefault((one.revision, predecessors, home, locked), []).append(one)
     groups = [
         Group(

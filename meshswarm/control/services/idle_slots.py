@@ -6,8 +6,10 @@ too, as every slot has after a node was lost. A pass builds and judges only the 
 cost follows the size of the change, not the number of replicas.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
+from operator import itemgetter
 
 from meshswarm.control.ordered_set import Ordered
 from meshswarm.control.services.finished_slots import FinishedSlots
@@ -60,7 +62,7 @@ class ServiceSlots:
         self._restless = Ordered[Key]()
         self._ended = Ordered[Key]()
         """Slots with ended tasks that may have to be forgotten."""
-        self._waiting: dict[WaitKey, Ordered[Key]] = {}
+        self._waiting: defaultdict[WaitKey, Ordered[Key]] = defaultdict(Ordered)
         """Slots whose only task waits for a node, by the task's revision and message."""
         self.left = Ordered[int]()
         """Numbers of the slots that are being removed. New slots may reuse them."""
@@ -144,7 +146,7 @@ class ServiceSlots:
             if number == revision and message != unless_told
         ]
         first = sorted(chain.from_iterable(groups))[:most]
-        rows = (self._rows[task_id] for key in first for task_id in self._slots[key])
+        rows = [self._rows[task_id] for key in first for task_id in self._slots[key]]
         return [row for row in rows if not row.status.state.is_terminal]
 
     def settle(self, policy: UpdatePolicy, is_settled: Callable[[Task], bool]) -> Iterable[int]:
@@ -183,17 +185,19 @@ class ServiceSlots:
                 slots[key].add(task_id)
             else:
                 slots[key] = {task_id}
-        for key in sorted(slots):
+        # Two sorts by plain values are several times faster than one by pairs.
+        for key in sorted(sorted(slots, key=itemgetter(1)), key=itemgetter(0)):
             self._judge(view, key, slots[key])
 
     def look_at(self, view: View, task_ids: Iterable[TaskId]) -> None:
         """Read these rows of the service again, and move their slots to the right groups."""
         touched: set[Key] = set()
+        new: set[Key] = set()
         for task_id in task_ids:
             before, task = self._rows.get(task_id), view.tasks.get(task_id)
             if before is task and task is not None:
                 continue
-            if before is not None:
+            if before is not None and self._waiting:
                 self._forget_waiting(_key_of(before), before)
             if before is not None and (task is None or _key_of(task) != _key_of(before)):
                 self._slots[_key_of(before)].discard(task_id)
@@ -202,11 +206,16 @@ class ServiceSlots:
                 self._rows.pop(task_id, None)
                 continue
             self._rows[task_id] = task
-            self._slots.setdefault(_key_of(task), set()).add(task_id)
-            touched.add(_key_of(task))
+            key = _key_of(task)
+            if key not in self._slots:
+                self._slots[key] = set()
+                new.add(key)
+            self._slots[key].add(task_id)
+            touched.add(key)
         for key in touched:
             members = self._slots[key]
-            self._leave_all(key)
+            if key not in new:
+                self._leave_all(key)
             if members:
                 self._judge(view, key, members)
             else:
@@ -217,6 +226,9 @@ class ServiceSlots:
 
     def _leave_all(self, key: Key) -> None:
         """Remove the slot from the groups."""
+        if self._waiting:
+            for task_id in self._slots[key]:
+                self._forget_waiting(key, self._rows[task_id])
         self._restless.discard(key)
         self._ended.discard(key)
         self.outdated.discard(key[0])
@@ -236,10 +248,10 @@ class ServiceSlots:
         return slots_of(self._rows[task_id] for key in keys for task_id in self._slots[key])
 
     def _judge(self, view: View, key: Key, members: set[TaskId]) -> None:
-        """Put the slot into its group."""
+        """Put a slot that is in no group into its group."""
         tasks = [self._rows[task_id] for task_id in members]
-        for task in tasks:
-            self._forget_waiting(key, task)
+        if len(tasks) == 1 and self._add_plain(key, tasks[0]):
+            return
         is_left = self._note_use(key[0], tasks)
         self._note_ended(key, tasks)
         if self.is_job and any(t.revision != self.revision and not _is_going(t) for t in tasks):
@@ -255,6 +267,21 @@ class ServiceSlots:
         if not is_idle:
             self._restless.add(key)
 
+    def _add_plain(self, key: Key, task: Task) -> bool:
+        """Put a slot with one task into its group, if that task is current and meant to run.
+
+        Returns whether it is. Nearly all slots are like this, so they skip the other checks.
+        """
+        number, state = key[0], task.status.state
+        is_current = task.revision == self.revision != GONE
+        if not (number and is_current and task.is_live):
+            return False
+        self.left.discard(number)
+        self.surplus.put(number, task.node_id if state is TaskState.RUNNING else None)
+        if not self._add_live(key, [task]):
+            self._restless.add(key)
+        return True
+
     def _add_live(self, key: Key, tasks: list[Task]) -> bool:
         """Put the slot into the group of its live task; return whether there is such a group."""
         left = self._left(tasks)
@@ -265,7 +292,7 @@ class ServiceSlots:
         elif self._waits_for_rollout(left, tasks):
             self.outdated.add(key[0])
         elif self._only_waits(left, tasks):
-            self._waiting.setdefault(_wait_key(left), Ordered()).add(key)
+            self._waiting[_wait_key(left)].add(key)
             if left.revision != self.revision:
                 self.never_begun.add(key[0])
         else:
@@ -438,4 +465,4 @@ def _is_history(task: Task, is_job: bool) -> bool:
     return state.is_terminal and not is_needed and task.desired is not DesiredState.REMOVE
 
 
-Told = WaitKey  # the name up to release 0.3
+WaitKey = WaitKey  # the name up to release 0.3

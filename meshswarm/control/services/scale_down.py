@@ -26,8 +26,9 @@ class Surplus:
 
     def put(self, number: int, node_id: NodeId | None) -> None:
         """Note that the slot's task runs on this node (None: that it does not run)."""
+        if number in self._nodes or node_id is not None:
+            self._unplace(number)
         self._numbers.add(number)
-        self._unplace(number)
         if node_id is None:
             self._idle.add(number)
         else:
