@@ -1,6 +1,7 @@
 """One service of many tasks on three managers: what each step costs, and whether they go on.
 
     python3 tools/run.py bench many_tasks [--size 500 --size 5000] [--only waiting] [--agents 20]
+                                          [--brief]
 
 waiting  no node takes the tasks: create them, scale by a tenth, update all, remove the service
 placed   agents run them (`_agents`); also tasks that end at once, of a service (finish) and a job
@@ -8,11 +9,12 @@ one_host  the same as plain processes on the leader's own host, 2,000 of them un
 
 Further steps: all tasks get a revision in one entry, as when their files change in place (reload);
 a client reads all tasks (list); a join token is made (other_act), which wakes parts of a manager
-that have slept since before the update.
+that have slept since before the update. `--brief` only creates, updates and removes the service.
 
-Each line has the seconds until all is done, the microseconds for each task, and the number of
-elections. It also has the longest time for which any manager's event loop was held, by one of its
-turns or by another thread (see `_held`):
+Each line has the seconds until all is done, the microseconds for each task, the number of
+elections, and the nodes that were called down. The bench fails if there was an election, or if a
+node was called down. A line also has the longest time for which any manager's event loop was held,
+by one of its turns or by another thread (see `_held`):
 
 held_ms     by the processor's time of all its threads; `collecting_ms` of it was the garbage
             collector's, and `held_by` the longest call
@@ -41,7 +43,7 @@ from meshswarm.agent.runtimes.process.runtime import kill_all
 from meshswarm.client import Client
 from meshswarm.ids import ServiceId
 from meshswarm.model.file import Reload
-from meshswarm.model.node import NodeRole
+from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
@@ -145,10 +147,17 @@ class Bench:
 
     def __init__(self, lab: Lab, client: Client, watcher: Watcher) -> None:
         self._lab, self._client, self._watcher = lab, client, watcher
+        self._term = 0
+        self._downs: set[tuple[str, int]] = set()
+        self.elections = 0
+        self.called_down: list[str] = []
+
+    async def begin(self) -> None:
+        """Count elections and nodes that are called down from now on."""
+        self._term, self._downs = await self._newest_term(), await self._all_downs()
 
     async def take(self, kind: str, size: int, step: Step) -> None:
         """Take one step, and wait until it is done."""
-        elections = await self._elections()
         at, began = time.monotonic(), time.perf_counter()
         if step.command is None:
             await self._client.read(Table.TASKS)
@@ -156,6 +165,11 @@ class Bench:
             await self._client.propose(step.command)
         elapsed_s = await self._watcher.seen(step.is_done, LOOK_S) - began
         await asyncio.sleep(AFTERMATH_S)
+        term, downs = self._term, self._downs
+        await self.begin()
+        elections, called_down = self._term - term, sorted(name for name, _ in self._downs - downs)
+        self.elections += elections
+        self.called_down += called_down
         turns = long_turns(self._lab, at)
         longest = max(turns, key=itemgetter("ms"), default=NO_TURN)
         emit(
@@ -169,7 +183,8 @@ class Bench:
             wall_ms=max((turn["wall_ms"] for turn in turns), default=0.0),
             queued_ms=longest["queued_ms"],
             collecting_ms=longest["collecting_ms"],
-            elections=await self._elections() - elections,
+            elections=elections,
+            called_down=called_down,
             held_by=longest["what"],
         )
 
@@ -179,7 +194,15 @@ class Bench:
         assert service is not None, "the service is gone"
         return service.id
 
-    async def _elections(self) -> int:
+    async def _all_downs(self) -> set[tuple[str, int]]:
+        """Return the name and the log time for each time that a node was called down."""
+        nodes = (await self._client.read(Table.NODES)).nodes.values()
+        down = NodeState.DOWN.value
+        return {
+            (node.name, one.at_ms) for node in nodes for one in node.events if one.event == down
+        }
+
+    async def _newest_term(self) -> int:
         answers = await self._client.statuses()
         found = [answer.status.term for answer in answers if answer.status is not None]
         if len(found) < len(answers):
@@ -225,6 +248,16 @@ def other_act() -> Step:
     return Step("other_act", command, 1, lambda _: True)
 
 
+async def measure_briefly(bench: Bench, kind: str, size: int, where: Constraint) -> None:
+    """Create, update and remove a service of `size` tasks, on the nodes that `where` names."""
+    for revision, name in enumerate(("create", "update"), start=1):
+        command: Command = PutService(spec=wanted(size, where, "sleep", f"600{revision}"))
+        is_done = partial(live, number=size, revision=revision, is_placed=where is not NOWHERE)
+        await bench.take(kind, size, Step(name, command, size, is_done))
+    command = RemoveService(service_id=bench.service_id())
+    await bench.take(kind, size, Step("remove", command, size, is_empty))
+
+
 async def measure(bench: Bench, kind: str, size: int, where: Constraint) -> None:
     """All steps with a service of that many tasks, on the nodes that `where` names."""
     is_placed, more = where is not NOWHERE, size + size // 10
@@ -263,8 +296,11 @@ async def measure_ends(bench: Bench, kind: str, size: int, where: Constraint) ->
         await bench.take(kind, size, Step("forget", command, size, is_empty))
 
 
-async def measure_all(lab: Lab, kinds: Sequence[str], sizes: Sequence[int] | None) -> None:
-    """Each kind with each number of tasks, on one cluster."""
+async def measure_all(
+    lab: Lab, kinds: Sequence[str], sizes: Sequence[int] | None, *, is_brief: bool
+) -> None:
+    """Measure each kind with each number of tasks, on one cluster. Exit if it was not stable."""
+    steps = measure_briefly if is_brief else measure
     async with watching(lab) as (client, watcher):
         leader = next(
             answer.status.leader or "" for answer in await client.statuses() if answer.status
@@ -272,9 +308,13 @@ async def measure_all(lab: Lab, kinds: Sequence[str], sizes: Sequence[int] | Non
         on_leader = Constraint(key="node.hostname", comparison=Comparison.EQUAL, value=leader)
         places = {"waiting": NOWHERE, "placed": ON_WORKERS, "one_host": on_leader}
         bench = Bench(lab, client, watcher)
+        await bench.begin()
         for kind in kinds:
             for size in sizes or (HOST_SIZES if kind == "one_host" else SIZES):
-                await measure(bench, kind, size, places[kind])
+                await steps(bench, kind, size, places[kind])
+    emit("many_tasks", "all", elections=bench.elections, called_down=bench.called_down)
+    if bench.elections or bench.called_down:
+        sys.exit("the cluster was not stable: it had an election, or called a node down")
 
 
 def main() -> None:
@@ -283,6 +323,7 @@ def main() -> None:
     parser.add_argument("--size", type=int, action="append")
     parser.add_argument("--only", action="append", choices=KINDS)
     parser.add_argument("--agents", type=int, default=20)
+    parser.add_argument("--brief", action="store_true", help="only create, update and remove")
     asked = parser.parse_args()
     kinds = asked.only or KINDS
     with managers(asked.agents, measured) as (lab, plan), ExitStack() as ends:
@@ -290,7 +331,7 @@ def main() -> None:
             ends.enter_context(crowd(plan))
         for folder in lab.directory.glob("n*"):
             ends.callback(kill_all, folder / "state" / "agent")
-        asyncio.run(measure_all(lab, kinds, asked.size))
+        asyncio.run(measure_all(lab, kinds, asked.size, is_brief=asked.brief))
 
 
 if __name__ == "__main__":
