@@ -12,7 +12,6 @@ section 6.3).
 import asyncio
 import logging
 import os
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import wraps
@@ -47,6 +46,7 @@ from meshswarm.model.entry import STATUS, EntryStatus
 from meshswarm.model.file import FileKind
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
+from meshswarm.pacing import wall_clock
 from meshswarm.store.commands import Command, Group, PutConfig, PutSecret, encode_command, group_of
 from meshswarm.store.feed import Copy, Delta, looked_up
 from meshswarm.store.log_entry import Request, proposal_of
@@ -95,7 +95,7 @@ async def connected(
     wait for long. `addresses_file` keeps the addresses of the managers' host names for the next
     client.
     """
-    incarnation = time.time_ns() // 1_000_000
+    incarnation = wall_clock.now_ms()
     own = Endpoint(
         keys, name=name, incarnation=incarnation, limits=LIMITS, addresses_file=addresses_file
     )

@@ -10,6 +10,7 @@ from attrs import frozen
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.errors import Conflict
+from meshswarm.formats.wording import size
 
 RECOVERY = 1.25
 """A low disk recovers with this multiple of its threshold, so that it does not flap."""
@@ -76,7 +77,7 @@ class DiskSpace:
         for disk in filter(None, disks):
             least = self._threshold(disk)
             if disk.free_bytes < least * (RECOVERY if disk.device in self._low else 1):
-                low.setdefault(disk.device, f"free space at {disk.path} fell below {_size(least)}")
+                low.setdefault(disk.device, f"free space at {disk.path} fell below {size(least)}")
         self._low = low
         return disks
 
@@ -99,15 +100,11 @@ class DiskSpace:
             total = needed[disk.device] = needed.get(disk.device, 0) + count
             if disk.free_bytes - total < (least := self._threshold(disk)):
                 raise DiskLow(
-                    f"{refusal}: it needs {_size(total)} at {disk.path}, where "
-                    f"{_size(disk.free_bytes)} are free and {_size(least)} must stay free",
+                    f"{refusal}: it needs {size(total)} at {disk.path}, where "
+                    f"{size(disk.free_bytes)} are free and {size(least)} must stay free",
                     hint=hint,
                 )
 
     def _threshold(self, disk: Disk) -> int:
         share = disk.total_bytes * self._settings.low_disk_percent // 100
         return min(self._settings.low_disk_bytes, share)
-
-
-def _size(count: int) -> str:
-    return f"{count / 2**30:.1f} GiB" if count >= 2**30 else f"{count / 2**20:.1f} MiB"

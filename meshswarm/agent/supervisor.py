@@ -10,7 +10,6 @@ about the task. A preparation is cancelled as soon as the task is no longer want
 import asyncio
 import contextlib
 import logging
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -50,6 +49,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskStatus
+from meshswarm.pacing import wall_clock
 from meshswarm.pacing.loop_turns import Turns
 from meshswarm.store.assignments import AssignmentChange
 
@@ -93,7 +93,7 @@ class Supervisor:
         memory: MemoryFile,
         say: Callable[[TaskId, TaskStatus], None],
         files: FileStore,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = wall_clock.now_ms,
         alone_ms: Callable[[], int] = lambda: 0,
         on_record: Callable[[TaskRecord], None] = lambda record: None,
         calls: Callable[[str, int], Calls] = Calls,

@@ -2,7 +2,6 @@
 replaces them."""
 
 import random
-import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from attrs import Factory, frozen
@@ -13,15 +12,11 @@ from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.saved.last_contact import boot_ms
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.resources import DeviceOffer
+from meshswarm.pacing.wall_clock import now_ms as wall_ms
 
 Describe = Callable[
     [Iterable[Runtime], tuple[DeviceOffer, ...], Iterable[str]], Awaitable[NodeDescription]
 ]
-
-
-def wall_ms() -> int:
-    """Return the time of the host's clock, which may be set."""
-    return time.time_ns() // 1_000_000
 
 
 @frozen(kw_only=True)

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from attrs import frozen
 
 from meshswarm.errors import Invalid
+from meshswarm.formats.wording import first_few
 
 MAX_TOLD = 100
 """The number of kinds of errors, or of warnings, that are listed. The others are counted."""
@@ -57,8 +58,7 @@ def told_together(file: str, faults: Iterable[Fault]) -> list[str]:
 def _line(file: str, alike: Sequence[Fault]) -> str:
     first = alike[0]
     lines = [str(line) for line in dict.fromkeys(fault.line for fault in alike) if line]
-    more = f" and {len(lines) - MAX_LINES} more" if len(lines) > MAX_LINES else ""
-    place = f"{file}:{', '.join(lines[:MAX_LINES])}{more}" if lines else file
+    place = f"{file}:{first_few(lines, MAX_LINES)}" if lines else file
     columns = zip(*(_PART.findall(fault.path) for fault in alike), strict=True)
     path = "".join(parts[0] if len(set(parts)) == 1 else "*" for parts in columns)
     return ": ".join(part for part in (place, path, first.message) if part)

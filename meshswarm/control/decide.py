@@ -19,6 +19,7 @@ from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.service import Service
 from meshswarm.store.commands import SetNodeState, Simple
@@ -299,9 +300,6 @@ def _cause(view: View, state: PassState) -> str:
         elif table in (Table.ROLLOUTS, Table.RUNS):
             service = view.services.get(ServiceId(key))
             services |= {service.spec.name} if service else set()
-    return "; ".join(x for x in (_listed(parts), _listed(sorted(services))) if x)
-
-
-def _listed(names: list[str]) -> str:
-    named = ", ".join(names[:MAX_NAMES])
-    return named if len(names) <= MAX_NAMES else f"{named} and {len(names) - MAX_NAMES} more"
+    return "; ".join(
+        x for x in (first_few(parts, MAX_NAMES), first_few(sorted(services), MAX_NAMES)) if x
+    )

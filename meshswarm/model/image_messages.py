@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from attrs import Factory, frozen
 
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.image import Blob, Image
 
@@ -109,4 +110,4 @@ class Offer:
 
 def megabytes(count: int) -> str:
     """Return a size in the unit that engines use for images."""
-    return f"{count / 1e6:.1f} MB"
+    return size(count, in_mb=True)

@@ -3,10 +3,11 @@
 The view needs the tables of nodes, services, revisions, tasks and networks.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.addresses import MAX_ADDRESSED_SERVICES
 from meshswarm.model.network import EndpointMode
@@ -114,7 +115,7 @@ def traffic_sentences(view: View, service: Service) -> Iterator[str]:
         alike.setdefault((one.gets_traffic, one.message), []).append(f"{one.name} on {one.node}")
     for (gets_traffic, message), names in alike.items():
         what = "traffic" if gets_traffic else "no traffic"
-        yield f"{what} goes to {_some(names)}" + (f": {message}" if message else "")
+        yield f"{what} goes to {first_few(names, MAX_NAMED)}" + (f": {message}" if message else "")
 
 
 def _ways(view: View, service: Service) -> Iterator[str]:
@@ -123,7 +124,7 @@ def _ways(view: View, service: Service) -> Iterator[str]:
         f"{one.published}/{one.protocol.value}" for one in open_ports(spec.task) if one.is_ingress
     ]
     if ports:
-        yield f"on every node at {_some(ports)}"
+        yield f"on every node at {first_few(ports, MAX_NAMED)}"
     for use in spec.task.networks:
         row = view.networks.get(use.name)
         if use.name in virtual:
@@ -134,11 +135,6 @@ def _ways(view: View, service: Service) -> Iterator[str]:
                 f", since all {MAX_ADDRESSED_SERVICES} virtual ones are taken" if wants_one else ""
             )
             yield f"in {use.name} at the addresses of its tasks{full}"
-
-
-def _some(names: Sequence[str]) -> str:
-    more = len(names) - MAX_NAMED
-    return ", ".join(names[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
 
 
 # --- changes --------------------------------------------------------------------------------------

@@ -7,7 +7,6 @@ grows with every start. By this number the other nodes tell the process from ear
 
 import fcntl
 import os
-import time
 from pathlib import Path
 from typing import Self
 
@@ -17,6 +16,7 @@ from meshswarm.errors import Conflict, Corrupt, Unavailable
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import ClusterId, NodeId
+from meshswarm.pacing import wall_clock
 
 
 @frozen(kw_only=True)
@@ -106,7 +106,7 @@ def _take_over(file: Path, cluster_id: ClusterId, node_id: NodeId) -> int:
             where=str(file.parent),
             hint="each node needs a data_dir and a key of its own",
         )
-    incarnation = max(time.time_ns() // 1_000_000, present.incarnation + 1 if present else 0)
+    incarnation = max(wall_clock.now_ms(), present.incarnation + 1 if present else 0)
     owner = Owner(cluster_id=cluster_id, node_id=node_id, incarnation=incarnation)
     replace_file(file, codec.encode(owner))
     return incarnation

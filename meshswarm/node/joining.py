@@ -14,6 +14,7 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest
+from meshswarm.pacing import wall_clock
 
 log = logging.getLogger("meshswarm.joining")
 
@@ -55,7 +56,7 @@ def ask_to_join(
 async def _ask(
     token: JoinToken, pair: KeyPair, request: JoinRequest, patience_s: float
 ) -> JoinAnswer:
-    incarnation = time.time_ns() // 1_000_000
+    incarnation = wall_clock.now_ms()
     deadline = time.monotonic() + patience_s
     refused_until = time.monotonic() + REFUSED_S
     failure: MeshswarmError = Unavailable("no manager answers")

@@ -1,1 +1,1 @@
-"""Share a process's time between the event loop and long work."""
+"""Read the clock, and share a process's time between the event loop and long work."""

@@ -1,4 +1,4 @@
-"""Put nodes, times and sizes into words."""
+"""Put nodes and times into words."""
 
 from datetime import UTC, datetime
 
@@ -24,14 +24,3 @@ def instant(at_ms: int) -> str | None:
         return None
     at = datetime.fromtimestamp(at_ms / 1000, UTC)
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def size(count: object) -> str:
-    """Return a number of bytes for people: `812 B`, `4.2 MiB`."""
-    assert isinstance(count, int), f"a number of bytes, not {count!r}"
-    amount, unit = float(count), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024:
-            break
-        amount, unit = amount / 1024, larger
-    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"

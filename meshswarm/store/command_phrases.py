@@ -9,6 +9,7 @@ from typing import Any
 
 from attrs import frozen
 
+from meshswarm.formats.wording import count
 from meshswarm.model.service import Mode
 from meshswarm.store import commands
 from meshswarm.store.topics.jobs import SetRun
@@ -55,11 +56,6 @@ class Phrases:
 def because(message: str) -> str:
     """Return the message in parentheses, or an empty text if there is no message."""
     return f" ({message})" if message else ""
-
-
-def count(number: int, noun: str) -> str:
-    """Return the number with its noun, in the plural unless the number is 1."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def _instant(at_ms: int | None) -> str:

@@ -14,7 +14,7 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import live
 from meshswarm.api.dashboard.models.survey import Quorum
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.dashboard.rendering import now_ms
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 from tests.support.clusters_shown import LED, Sketch, usage_of
 from tests.support.http_api import serving

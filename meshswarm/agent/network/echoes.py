@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, WIRE
@@ -62,10 +63,9 @@ def about_silence(outlook: Outlook) -> Iterator[str]:
     silent = [one for one in outlook.peers.values() if one.id in outlook.silent and not one.is_down]
     for port, is_encrypted in ((VXLAN_PORT, False), (TUNNEL_PORT, True)):
         names = sorted(one.name for one in silent if outlook.is_encrypted(one) == is_encrypted)
-        more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
         if names:
             yield (
-                f"it gets no answer from {', '.join(names[:MOST_NAMED])}{more} on UDP {port}: open "
+                f"it gets no answer from {first_few(names, MOST_NAMED)} on UDP {port}: open "
                 f"the port on both sides (`ufw allow {port}/udp`, or `firewall-cmd --permanent "
                 f"--add-port={port}/udp && firewall-cmd --reload`). Behind NAT, forward the port "
                 "and set `network.address`"

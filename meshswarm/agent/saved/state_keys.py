@@ -11,13 +11,13 @@ learns its tasks again from managers and runtimes.
 import logging
 import os
 import threading
-import time
 from pathlib import Path
 
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.errors import Corrupt, Denied
 from meshswarm.formats.encryption.data_keys import NO_KEYS, SECRET_BYTES, DataKey, KeyRing
 from meshswarm.formats.encryption.key_file import KeyFile, read_record, wrapping_key
+from meshswarm.pacing.wall_clock import now_ms
 
 log = logging.getLogger(__name__)
 
@@ -93,9 +93,9 @@ class LockableKeys(StateKeys):
             log.warning("what this agent saved cannot be read: %s, file=%s", error, path)
             file = None
         if file is None:
-            file = KeyFile.create(path, self._own, _now_ms())
+            file = KeyFile.create(path, self._own, now_ms())
             if is_locked:
-                file.lock(self._new_in_memory(), _now_ms())
+                file.lock(self._new_in_memory(), now_ms())
         return file
 
     def follow(self, *, is_locked: bool) -> None:
@@ -108,7 +108,7 @@ class LockableKeys(StateKeys):
             return
         with self._lock:
             if is_locked:
-                file.lock(self._new_in_memory(), _now_ms())
+                file.lock(self._new_in_memory(), now_ms())
             else:
                 file.unlock(self._own)
                 self._memory.state_key.unlink(missing_ok=True)
@@ -139,7 +139,3 @@ def _place_of(path: Path) -> bytes:
     """Return the place to which the content of a file is bound."""
     name = f"record of {path.parent.name}" if path.name == "record.cbor" else path.name
     return name.encode()
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -16,6 +16,7 @@ from meshswarm.ids import TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.pacing import wall_clock
 
 METHOD = "task.stats"
 
@@ -62,7 +63,7 @@ async def measured(runtimes: Iterable[Runtime], data_dir: Path) -> NodeStats:
         )
 
     at_ns, busy_ns = time.monotonic_ns(), host_busy_ns((PROC / "stat").read_text())
-    clock_ms = time.time_ns() // 1_000_000
+    clock_ms = wall_clock.now_ms()
     try:
         async with asyncio.timeout(MEASURE_S), asyncio.TaskGroup() as group:
             for runtime in runtimes:

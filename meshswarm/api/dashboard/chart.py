@@ -6,6 +6,8 @@ from typing import Any
 
 from attrs import frozen
 
+from meshswarm.formats.wording import listed, span
+
 Outcome = Mapping[str, Any]
 
 MAX_NAMED = 2
@@ -38,20 +40,10 @@ class Chart:
     untouched: int
 
 
-def lasting(ms: int) -> str:
-    """Return a duration for people: `7.2 s`, `10 min`."""
-    return f"{round(ms / 1_000, 1):g} s" if ms < 120_000 else f"{round(ms / 60_000, 1):g} min"
-
-
 def named(names: Sequence[str], one: str, many: str) -> str:
     """Return the services with their verb: `a is`, `a and b are`, `3 services are`."""
     subject = " and ".join(names) if len(names) <= MAX_NAMED else f"{len(names)} services"
     return f"{subject} {one if len(names) == 1 else many}".rstrip()
-
-
-def joined(parts: Sequence[str], last: str = " and ") -> str:
-    """Return `a`, `a and b`, or `a, b and c`."""
-    return last.join(filter(None, (", ".join(parts[:-1]), *parts[-1:])))
 
 
 def harm(outcome: Outcome) -> str:
@@ -60,12 +52,11 @@ def harm(outcome: Outcome) -> str:
     parts = [named(out, "stays down", "stay down")] if out else []
     if away:
         parts.append(
-            f"{named(list(away), 'is away for', 'are away for up to')} "
-            f"{lasting(max(away.values()))}"
+            f"{named(list(away), 'is away for', 'are away for up to')} {span(max(away.values()))}"
         )
     if short:
         parts.append(named(short, "stays short", "stay short"))
-    return f"{joined(parts, ', and ')}." if parts else ""
+    return f"{listed(parts, ', and ')}." if parts else ""
 
 
 def verdict(outcome: Outcome) -> tuple[str, str]:
@@ -78,7 +69,7 @@ def verdict(outcome: Outcome) -> tuple[str, str]:
     if short:
         return "warn", f"{short} {'stays' if short == 1 else 'stay'} short"
     if away:
-        return "warn", f"{away} away for {lasting(max(outcome['away'].values()))}"
+        return "warn", f"{away} away for {span(max(outcome['away'].values()))}"
     return "ok", "no outage"
 
 
@@ -89,10 +80,10 @@ def chart_of(outcome: Outcome) -> Chart:
     end_ms = 1.2 * max(1_000, down_ms, *(row["spans"][-1][0] for row in rows))
     steps = (base * 10**power for power in count(2) for base in (1, 2, 5))
     step_ms = next(step for step in steps if end_ms / step <= MAX_TICKS)
-    labels = {at_ms: lasting(at_ms) for at_ms in range(0, int(0.92 * end_ms), step_ms)}
+    labels = {at_ms: span(at_ms) for at_ms in range(0, int(0.92 * end_ms), step_ms)}
     if down_ms and outcome["has_quorum"]:
         labels = {at: text for at, text in labels.items() if abs(at - down_ms) > end_ms / 7}
-        labels[down_ms] = f"{lasting(down_ms)}: counts as down"
+        labels[down_ms] = f"{span(down_ms)}: counts as down"
     reasons = {row["service"]: (row["slot"], row["reason"]) for row in rows if row["reason"]}
     return Chart(
         rows=tuple(_row(row, outcome, end_ms) for row in rows),
@@ -111,7 +102,7 @@ def _row(row: Mapping[str, Any], outcome: Outcome, end_ms: float) -> Row:
     elif row["reason"]:
         tone, outage = "warn", "stays short"
     elif service in outcome["away"]:
-        tone, outage = "down", lasting(outcome["away"][service])
+        tone, outage = "down", span(outcome["away"][service])
     moves = "nowhere" if row["reason"] else "ends"
     return Row(
         slot=row["slot"],
@@ -124,3 +115,6 @@ def _row(row: Mapping[str, Any], outcome: Outcome, end_ms: float) -> Row:
         ),
         outage=outage,
     )
+
+
+joined, lasting = listed, span  # the names up to release 0.3

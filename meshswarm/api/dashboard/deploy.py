@@ -20,6 +20,7 @@ from meshswarm.api.dashboard.rendering import page, render, with_error_page
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.api.exchange import backend_of
 from meshswarm.errors import Denied, MeshswarmError
+from meshswarm.formats.wording import listed
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.access import AccessRole, Need
 
@@ -95,7 +96,7 @@ async def _plan(request: Request) -> Response:
 def _check_stack(caller: Peer, stack: str) -> None:
     """Refuse a plan that the cluster would not let the caller carry out."""
     if (own := caller.access.stacks) and stack not in own:
-        raise Denied(f"{caller.name} may only change {chart.joined(own)}, not stack {stack}")
+        raise Denied(f"{caller.name} may only change {listed(own)}, not stack {stack}")
 
 
 def _changes(rows: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -125,7 +126,7 @@ def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
         "stack": plan["stack"],
         "services": services[:MAX_ROWS],
         "more_services": max(0, len(services) - MAX_ROWS),
-        "said": (f"This {chart.joined(parts)}. {harm}" if parts else "", fine),
+        "said": (f"This {listed(parts)}. {harm}" if parts else "", fine),
         "label": f"Deploy, and remove {chart.named(removed, '', '')}" if removed else "Deploy",
         "removed": removed,
         "command": command("deploy", "compose.yml", "--name", plan["stack"]),

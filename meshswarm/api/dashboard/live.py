@@ -18,9 +18,9 @@ from meshswarm.api.dashboard.drawing import Drawing, Kind, Subject, drawn, failu
 from meshswarm.api.dashboard.logs import Logs
 from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
-from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
 from meshswarm.errors import Unavailable
+from meshswarm.pacing.wall_clock import now_ms
 
 log = logging.getLogger("meshswarm.api")
 

@@ -12,11 +12,11 @@ from itertools import islice
 
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
-from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View

@@ -9,10 +9,10 @@ from meshswarm.answers import NodeStats
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.drawing import Kind, Subject
 from meshswarm.api.dashboard.models.usage import KEPT_MS, Usage, with_round
-from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 
 LEAST_PAUSE_S = 1.0

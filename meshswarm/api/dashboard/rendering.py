@@ -1,6 +1,5 @@
 """Turn templates into pages. All values are escaped, and pages load nothing from other hosts."""
 
-import time
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from pathlib import Path
@@ -15,6 +14,7 @@ from meshswarm.api.exchange import backend_of, status_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.pacing.wall_clock import now_ms
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -40,11 +40,6 @@ TEMPLATES = jinja2.Environment(
 TEMPLATES.globals.update(version=__version__, AccessRole=AccessRole)
 
 Handler = Callable[[Request], Awaitable[Response]]
-
-
-def now_ms() -> int:
-    """Return the time of this host."""
-    return time.time_ns() // 1_000_000
 
 
 def render(template: str, access: Access, /, **values: object) -> str:

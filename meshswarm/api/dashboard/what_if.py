@@ -14,6 +14,7 @@ from meshswarm.api.dashboard.rendering import page, render, with_error_page
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.api.exchange import backend_of
 from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.formats.wording import span
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.store.view import View
 
@@ -68,7 +69,7 @@ async def _answer(request: Request) -> Response:
         return render("what_if_hosts.html", caller.access, **values)
 
     def answer(**values: object) -> str:
-        return render("what_if_answer.html", caller.access, lasting=chart.lasting, **values)
+        return render("what_if_answer.html", caller.access, span=span, **values)
 
     async def work(push: Push) -> None:
         async def take(kind: str, outcome: Any) -> None:

@@ -2,7 +2,6 @@
 
 import platform
 import re
-import time
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -17,6 +16,7 @@ from meshswarm.api.docker.replies import reply, time_text
 from meshswarm.api.docker.swarm_json import WITHOUT_EFFECT, swarm_info
 from meshswarm.api.exchange import backend_of
 from meshswarm.model.node import ARCHITECTURES, NodeDescription
+from meshswarm.pacing import wall_clock
 from meshswarm.store.lookups.docker_swarm import is_swarm_active
 
 OLDEST_FOR_29 = "1.44"
@@ -76,7 +76,7 @@ def _host(name: str, description: NodeDescription) -> Json:
         "NCPU": description.resources.nano_cpus // 10**9,
         "MemTotal": description.resources.memory_bytes,
         "Labels": [f"{key}={value}" for key, value in description.engine_labels.items()],
-        "SystemTime": time_text(time.time_ns() // 1_000_000),
+        "SystemTime": time_text(wall_clock.now_ms()),
     }
 
 

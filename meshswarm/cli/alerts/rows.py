@@ -4,6 +4,7 @@ from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.formats.wording import first_few
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.view import View
@@ -81,7 +82,7 @@ def alert_row(alert: Alert) -> Row:
 def _undelivered_row(view: View, first: Notification, now_ms: int) -> Row:
     queue = queue_of(view, first.receiver)
     keys = list(dict.fromkeys(change.alert.key for one in queue for change in one.changes))
-    about = keys[0] + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+    about = first_few(keys, 1)
     message = (
         f"{first.receiver} has not got {about}: {first.error}; "
         f"attempt {first.attempts + 1} follows in {age(now_ms, first.not_before_ms)}"

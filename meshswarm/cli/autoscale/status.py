@@ -5,12 +5,12 @@ from collections.abc import Iterator, Sequence
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import plain
 from meshswarm.client import Client
-from meshswarm.control.durations import span
 from meshswarm.features.autoscale.decide.limits import is_active, limits_at
 from meshswarm.features.autoscale.decide.needs import Need, whole
 from meshswarm.features.autoscale.decide.rule import Verdict
 from meshswarm.features.autoscale.decide.status import STATUS, Status
 from meshswarm.formats import codec
+from meshswarm.formats.wording import span
 from meshswarm.ids import ServiceId
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of

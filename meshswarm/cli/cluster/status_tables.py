@@ -39,8 +39,8 @@ from meshswarm.cli.terminal.messages import listed
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import plain
 from meshswarm.errors import NO_QUORUM
+from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
-from meshswarm.reports.wording import size as size
 
 LEADER = "Leader"
 """The name that a manager reports for its state when it leads."""

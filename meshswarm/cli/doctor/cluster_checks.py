@@ -15,6 +15,7 @@ from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
 from meshswarm.cli.terminal.messages import count
 from meshswarm.errors import KeyRefused
+from meshswarm.formats.wording import first_few
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.handlers.restored import GONE
@@ -166,18 +167,14 @@ def check_versions(facts: ClusterFacts) -> Iterator[Finding]:
         if version:
             by_version.setdefault(version, []).append(name)
     if len(by_version) > 1:
-        listed = "; ".join(f"{each}: {_some(names)}" for each, names in sorted(by_version.items()))
+        listed = "; ".join(
+            f"{each}: {first_few(names, MAX_NAMES)}" for each, names in sorted(by_version.items())
+        )
         yield warning(
             "versions", f"hosts have different releases ({listed})", hint="meshswarm help upgrade"
         )
     else:
         yield ok("versions", f"all hosts have release {facts.client_version}")
-
-
-def _some(names: Sequence[str]) -> str:
-    """Return the first few names, and how many more there are."""
-    more = len(names) - MAX_NAMES
-    return ", ".join(names[:MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
 def check_managers(answers: Sequence[Answer]) -> Iterator[Finding]:

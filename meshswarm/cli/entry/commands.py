@@ -14,6 +14,7 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -155,7 +156,7 @@ def ls(
         shown = None
         while True:
             view = await client.read(*overview.TABLES)
-            whole = overview.document(view, await statuses_of(client, view), overview.now_ms())
+            whole = overview.document(view, await statuses_of(client, view), now_ms())
             if (document := overview.narrowed(whole, chosen)) != shown:
                 _show(options, shown := document)
             if not watch:

@@ -1,6 +1,5 @@
 """Make the rows of `meshswarm entry ls`."""
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -62,11 +61,6 @@ _COLUMNS = {
         Column("PROBLEM", "message", is_note=True),
     ),
 }
-
-
-def now_ms() -> int:
-    """Return this host's time."""
-    return time.time_ns() // 1_000_000
 
 
 def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:

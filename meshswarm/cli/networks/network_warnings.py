@@ -13,6 +13,7 @@ from attrs import frozen
 from meshswarm.cli.networks.overlay_status import Overlay, users_by_network
 from meshswarm.control.networks import Users
 from meshswarm.control.scheduling.loads import needed_ports
+from meshswarm.formats.wording import listed
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
@@ -284,7 +285,4 @@ def _advice(one: ServiceSpec, other: ServiceSpec, target: str) -> str:
 
 def in_words(names: Collection[str]) -> str:
     """Return `n1`, `n1 and n2`, or `n1, n2 and 5 more`."""
-    *most, last = sorted(names)
-    if len(names) > MOST_NODES:
-        return f"{', '.join(sorted(names)[:MOST_NODES])} and {len(names) - MOST_NODES} more"
-    return f"{', '.join(most)} and {last}" if most else last
+    return listed(sorted(names), most=MOST_NODES)

@@ -16,6 +16,7 @@ from meshswarm.cli.terminal.tables import hanging, wrapped
 from meshswarm.forecast.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.forecast.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.forecast.pool_forecast import AssumedProvider
+from meshswarm.formats.wording import span
 from meshswarm.store.view import View
 
 MAX_ALIKE = 4
@@ -284,11 +285,5 @@ def _down(down: Down) -> Iterator[str]:
 
 
 def lasting(ms: int) -> str:
-    """Return a duration for a table: `0.8s`, `42.0s`, `3m05s`, `2h00m`."""
-    if ms < 60_000:
-        return f"{ms / 1_000:.1f}s"
-    minutes, seconds = divmod(ms // 1_000, 60)
-    if minutes < 60:
-        return f"{minutes}m{seconds:02}s" if seconds else f"{minutes}m"
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours}h{minutes:02}m" if minutes else f"{hours}h"
+    """Return a duration as the timeline shows it."""
+    return span(ms, short=True)

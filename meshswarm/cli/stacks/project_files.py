@@ -8,6 +8,7 @@ from pathlib import Path
 
 from meshswarm.cli.terminal.messages import count
 from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
+from meshswarm.formats.wording import size
 
 
 def look(path: str, limit: int) -> tuple[Entry, ...]:
@@ -59,14 +60,8 @@ def _entry(path: str, place: Path, found: os.stat_result) -> Entry:
 def in_words(taken: Iterable[Taken]) -> str:
     """Return the sent files in one line: `nginx.conf, html (12 files, 80 kB)`."""
     return ", ".join(
-        one.path if one.files is None else f"{one.path} ({count(one.files, 'file')}, {_size(one)})"
+        one.path
+        if one.files is None
+        else f"{one.path} ({count(one.files, 'file')}, {size(one.size)})"
         for one in taken
     )
-
-
-def _size(taken: Taken) -> str:
-    """Return the size for people: `812 B`, `80 kB`, `4.2 MB`."""
-    if taken.size < 1_000:
-        return f"{taken.size} B"
-    kilobytes = taken.size / 1_000
-    return f"{kilobytes:.0f} kB" if kilobytes < 1_000 else f"{kilobytes / 1_000:.1f} MB"

@@ -7,7 +7,6 @@ is `OutcomeUnknown` if the command may still be committed, or `Unavailable` if i
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
@@ -32,6 +31,7 @@ from meshswarm.mesh.batching import Batching
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Reply
+from meshswarm.pacing.wall_clock import now_ms as wall_ms
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import Outcome, outcome_of
@@ -53,11 +53,6 @@ MAX_CONFIRMED = 10_000
 
 LOOK_S = 0.05
 """How often a waiting request checks whether the leader can be reached."""
-
-
-def wall_ms() -> int:
-    """Return the time of this host's clock."""
-    return time.time_ns() // 1_000_000
 
 
 class Proposals:

@@ -40,6 +40,7 @@ from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
 from meshswarm.formats.encryption.key_file import KeyFile
 from meshswarm.formats.encryption.sealed_file import read_head
 from meshswarm.ids import ClusterId, Index, NodeId, Term
+from meshswarm.pacing import wall_clock
 from meshswarm.raft.types import ConfState, Entry, HardState
 
 OLD_DATABASE = "journal.db"
@@ -181,7 +182,7 @@ def _recover(
     _refuse_foreign(directory, evidence, identity.cluster_id, identity.node_id)
     _refuse_unreadable(directory, evidence, keys.ring if keys else NO_KEYS)
     if wrapping and not keys:
-        keys = KeyFile.create(directory / KEYS, wrapping, time.time_ns() // 1_000_000)
+        keys = KeyFile.create(directory / KEYS, wrapping, wall_clock.now_ms())
     ring, key = (keys.ring, keys.newest) if keys else (NO_KEYS, None)
     if evidence.is_new:
         _found(directory, identity, key)

@@ -10,7 +10,6 @@ run the new release. Until then, its host can go back to the earlier one.
 
 import asyncio
 import logging
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,6 +25,7 @@ from meshswarm.formats.encryption.key_file import KeyFile, read_record, wrapping
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, PeerRole
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.pacing import wall_clock
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.locks import LockCluster
 from meshswarm.store.versions import WITH_ENCRYPTION, behind
@@ -199,7 +199,7 @@ class DataProtection:
             self._membership.note_lock(is_locked=bool(view.cluster_locks))
             await self._follow_lock(next(iter(view.cluster_locks), None), keys)
             await self._save_admins()
-            now_ms = _now_ms()
+            now_ms = wall_clock.now_ms()
             if now_ms - keys.made_at_ms > MAX_AGE_MS:
                 await asyncio.to_thread(keys.renew, now_ms)
                 log.info("a new data key replaces the one of the last month")
@@ -218,7 +218,7 @@ class DataProtection:
             log.info("unlocked: this manager starts without a key again")
         else:
             unlock_key = await self.found(wanted)
-            await asyncio.to_thread(keys.lock, wrapping_key(unlock_key), _now_ms())
+            await asyncio.to_thread(keys.lock, wrapping_key(unlock_key), wall_clock.now_ms())
             self._unlock_keys[wanted] = unlock_key
             log.info("locked: after a restart, this manager waits for `meshswarm cluster unlock`")
         # A client may have brought the next key meanwhile, and no other manager has that yet.
@@ -232,7 +232,3 @@ class DataProtection:
         if self.needs_key is not None and admins != self._saved:
             await asyncio.to_thread(save, self._journal.directory, admins)
             self._saved = admins
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

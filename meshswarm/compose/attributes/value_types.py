@@ -19,6 +19,7 @@ from meshswarm.compose.attributes.located_value import Cursor, Section, Shape
 from meshswarm.compose.convert import placeholders
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source import yaml_source
+from meshswarm.formats.wording import listed
 
 E = TypeVar("E", bound=Enum)
 
@@ -452,5 +453,4 @@ def _nearest(word: str, known: Mapping[str, Any] | list[str]) -> str:
 
 
 def _listed(options: Mapping[str, Any]) -> str:
-    *most, last = [f"`{option}`" for option in options]
-    return f"{', '.join(most)} or {last}" if most else last
+    return listed([f"`{option}`" for option in options], " or ")

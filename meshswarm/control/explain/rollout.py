@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshswarm.control.durations import span
 from meshswarm.control.jobs.runs import tally_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import (
@@ -18,6 +17,7 @@ from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import held_since_ms, unmet
 from meshswarm.control.services.slots import Slot
+from meshswarm.formats.wording import span
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
 from meshswarm.model.service import Service

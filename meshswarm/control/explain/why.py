@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 from attrs import frozen
 
-from meshswarm.control.durations import span
 from meshswarm.control.explain.rollout import tell_rollout, tell_run
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.control.jobs.runs import is_complete
@@ -29,6 +28,7 @@ from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of, opened, waits_there
 from meshswarm.control.volumes.transfer_locks import tell_transfers
 from meshswarm.entry.services import goes_to_zero, is_routed
+from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec

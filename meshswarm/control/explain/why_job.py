@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from meshswarm.control.durations import span
 from meshswarm.control.explain.why import WhyReport, why
 from meshswarm.control.jobs.fires import active_runs
+from meshswarm.formats.wording import first_few, span
 from meshswarm.model.job import Concurrency, Job, Run, RunPhase
 from meshswarm.store.view import View
 
@@ -77,8 +77,7 @@ def _runs(job: Job, runs: list[Run], now_ms: int) -> Iterator[str]:
     *earlier, last = runs
     beside = [str(run.number) for run in earlier if not run.phase.is_over]
     if beside:
-        more = f" and {len(beside) - MAX_NAMED} more" if len(beside) > MAX_NAMED else ""
-        yield f"run {', '.join(beside[:MAX_NAMED])}{more} is under way as well"
+        yield f"run {first_few(beside, MAX_NAMED)} is under way as well"
     since_ms = last.ended_at_ms if last.ended_at_ms is not None else last.started_at_ms
     passed = span(now_ms - since_ms)
     match last.phase:

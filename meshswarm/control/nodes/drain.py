@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 
 from attrs import frozen
 
-from meshswarm.control.durations import span
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
 from meshswarm.control.scheduling.filters import (
@@ -31,6 +30,7 @@ from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.scheduling.score import shunned
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import waits_there
+from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy

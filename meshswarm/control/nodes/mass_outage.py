@@ -11,6 +11,7 @@ from typing import NamedTuple
 from attrs import frozen
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.store.view import View
@@ -107,9 +108,8 @@ def tell_mass_outage(view: View) -> str:
     held = [n for n in view.sorted_nodes() if is_held(n) and n.state is not NodeState.DOWN]
     if not held:
         return ""
-    names = ", ".join(node.name for node in held[:MAX_NAMED])
-    more = f" and {len(held) - MAX_NAMED} more" if len(held) > MAX_NAMED else ""
+    names = first_few([node.name for node in held], MAX_NAMED)
     return (
         f"mass outage: {len(held)} of {len(view.nodes)} nodes fell silent at once, so their "
-        f"tasks are not replaced yet ({names}{more})"
+        f"tasks are not replaced yet ({names})"
     )

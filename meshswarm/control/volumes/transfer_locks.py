@@ -1,5 +1,6 @@
 """Keep tasks from starting on volumes that are being moved, restored or backed up."""
 
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -42,18 +43,14 @@ def tell_transfers(view: View, service: Service, slots: list[int]) -> list[str]:
 def state_of(view: View, row: VolumeTransfer) -> str:
     """Return the transfer's phase in words, with what holds it up."""
     source, target = name_of(view, row.source), name_of(view, row.target)
-    total = f" of about {_size(row.total_bytes)}" if row.total_bytes > row.copied_bytes else ""
+    total = f" of about {size(row.total_bytes)}" if row.total_bytes > row.copied_bytes else ""
     words = {
         "checking": "checking the volumes",
         "stopping": f"stopping the tasks on {source}",
-        "copying": f"copying, {_size(row.copied_bytes)}{total}" if row.copied_bytes else "copying",
+        "copying": f"copying, {size(row.copied_bytes)}{total}" if row.copied_bytes else "copying",
         "cleaning": f"the data is in place; {source} has yet to remove the other copy",
         "undoing": f"{row.message}; {target} has yet to remove what it has received",
         "done": f"done; {row.message}" if row.message else "done",
         "failed": row.message,
     }[row.phase.value]
     return f"{words} (to be tried again: {row.obstacle})" if row.obstacle else words
-
-
-def _size(size_bytes: int) -> str:
-    return f"{size_bytes / (1 << 20):,.1f} MiB"

@@ -3,9 +3,9 @@
 The agents take the other steps. `transfer_locks` keeps new tasks from starting meanwhile.
 """
 
-from meshswarm.control.durations import span
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.wording import span
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import SetDesired

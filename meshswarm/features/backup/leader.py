@@ -1,7 +1,6 @@
 """Send the whole state to a client that writes a backup, and the key for secrets with it."""
 
 import hashlib
-import time
 from collections.abc import AsyncIterator
 
 from meshswarm import __version__
@@ -16,6 +15,7 @@ from meshswarm.ids import ClusterId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Chunk, Request, in_parts
+from meshswarm.pacing import wall_clock
 from meshswarm.store.view_encoding import view_slices
 
 
@@ -57,7 +57,7 @@ class BackupSource:
             cluster_name=self._cluster_name,
             index=view.index,
             term=view.term,
-            at_ms=time.time_ns() // 1_000_000,
+            at_ms=wall_clock.now_ms(),
             manager=self._name,
             version=__version__,
             secrets_keys=self._encryption.copies_for(public_key, view),

@@ -4,7 +4,6 @@ The log begins with a snapshot that has exactly the state in the backup. One ent
 gives up the old cluster's nodes (`store.handlers.restored`). The new manager is the only voter.
 """
 
-import time
 from collections.abc import Sequence
 
 from nacl.public import PublicKey, SealedBox
@@ -17,6 +16,7 @@ from meshswarm.features.backup.file import BackupReader
 from meshswarm.ids import Index, Term
 from meshswarm.mesh.keys import raw
 from meshswarm.model.member import MemberRole
+from meshswarm.pacing import wall_clock
 from meshswarm.raft.types import ConfState, Entry, HardState, SnapshotMeta
 from meshswarm.store.commands import encode_command
 from meshswarm.store.log_entry import LogEntry
@@ -54,7 +54,7 @@ async def restore(
         },
     )
     entry = LogEntry(
-        at_ms=time.time_ns() // 1_000_000,
+        at_ms=wall_clock.now_ms(),
         by=identity.name,
         request=None,
         command=encode_command(begin),

@@ -12,6 +12,7 @@ from attrs import evolve
 
 from meshswarm.answers import FileRow
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
@@ -133,10 +134,9 @@ def drop_all(transaction: Transaction) -> None:
 
 
 def _in_use(kind: FileKind, name: str, used_by: Collection[str]) -> Conflict:
-    users = ", ".join(sorted(used_by)[:5])
-    more = f" and {len(used_by) - 5} more" if len(used_by) > 5 else ""
+    users = first_few(sorted(used_by), 5)
     return Conflict(
-        f"{kind.value} {name} is in use by {users}{more}",
+        f"{kind.value} {name} is in use by {users}",
         hint="remove it from those services first, or remove them",
     )
 

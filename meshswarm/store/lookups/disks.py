@@ -11,6 +11,7 @@ from functools import cached_property
 
 from meshswarm.errors import Conflict
 from meshswarm.formats.placeholders import partly_filled
+from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.disk_use import Item, ItemKind, images_of
 from meshswarm.model.service import TaskSpec
@@ -90,8 +91,7 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
 
 def in_words(users: list[str]) -> str:
     """Return the first few users, and the number of the others."""
-    more = len(users) - MOST_NAMED
-    return ", ".join(users[:MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+    return first_few(users, MOST_NAMED)
 
 
 class Needs:

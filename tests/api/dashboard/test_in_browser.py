@@ -9,9 +9,9 @@ import pytest
 from attrs import evolve
 from playwright.async_api import expect
 
-from meshswarm.api.dashboard.rendering import now_ms
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.task import Reason
+from meshswarm.pacing.wall_clock import now_ms
 from tests.support.browser import PHONE, Forwarder, browsing
 from tests.support.clusters_shown import calm, troubled
 from tests.support.dev import dev_cluster, process_service

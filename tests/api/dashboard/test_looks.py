@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 from playwright.async_api import expect
 
-from meshswarm.api.dashboard.rendering import now_ms
+from meshswarm.pacing.wall_clock import now_ms
 from tests.support.browser import DESK, PHONE, browsing
 from tests.support.clusters_shown import LED, LOST, calm, empty, large, troubled, with_jobs
 from tests.support.stage import staged

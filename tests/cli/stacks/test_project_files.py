@@ -84,7 +84,7 @@ def test_sizes_are_told_as_people_write_them():
         Taken(path="a", files=count, size=size, contents=(), form=FileForm.FOLDER)
         for count, size in ((12, 80_400), (1, 2_340_000), (2, 999))
     ]
-    assert in_words(taken) == "a (12 files, 80 kB), a (1 file, 2.3 MB), a (2 files, 999 B)"
+    assert in_words(taken) == "a (12 files, 78.5 KiB), a (1 file, 2.2 MiB), a (2 files, 999 B)"
 
 
 DATA = "services: {web: {image: 'web:1', volumes: ['./nginx.conf:/a:ro', './html:/srv', '/x']}}"

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cluster.consensus.proposals import wall_ms
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
+from meshswarm.pacing.wall_clock import now_ms as wall_ms
 from meshswarm.raft.types import ConfChange, ConfChangeKind
 from meshswarm.store.commands import PutService
 from tests.support.managers import managers, until

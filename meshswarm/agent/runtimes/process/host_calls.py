@@ -30,6 +30,7 @@ from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
+from meshswarm.pacing import wall_clock
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -207,7 +208,7 @@ class ProcessHost:
         for target, free in free_ports.items():
             task_dir.note(f"port {target} {free}")
         task_dir.note_cgroups(launch.cgroup_files)
-        task_dir.note(f"starting {procfs.boot_id()} {time.time_ns() // 1_000_000}")
+        task_dir.note(f"starting {procfs.boot_id()} {wall_clock.now_ms()}")
         with contextlib.ExitStack() as stack:
 
             def opened(path: Path, flags: int) -> int:

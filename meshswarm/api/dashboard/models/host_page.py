@@ -30,9 +30,9 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
 )
 from meshswarm.control.volumes.host_volumes import held_by
+from meshswarm.formats.wording import size
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.wording import size
 
 MAX_TASKS = 100
 """The tasks that are listed, those in trouble first."""

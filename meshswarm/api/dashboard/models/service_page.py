@@ -30,13 +30,14 @@ from meshswarm.api.dashboard.models.words import (
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.why import summary_of
 from meshswarm.entry.services import goes_to_zero
+from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service
 from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.wording import node_name, size
+from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View
 
 MAX_REPLICAS = 50

@@ -14,6 +14,7 @@ from meshswarm.cli.terminal.pair_arguments import split_count
 from meshswarm.compose.attributes.parse_text import size
 from meshswarm.compose.convert import files, mounts, placements
 from meshswarm.compose.diagnostics import Unfit
+from meshswarm.formats.wording import first_few
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.resources import DeviceRequest
@@ -310,13 +311,8 @@ def _refuse_strangers(
 ) -> None:
     for key in wanted:
         if key not in present:
-            raise _unfit(f"the service has no {what} {key}; it has {_some(present)}", option)
-
-
-def _some(names: Iterable[str]) -> str:
-    listed = sorted(set(names))
-    more = f" and {len(listed) - _MOST_IN_HINT} more" if len(listed) > _MOST_IN_HINT else ""
-    return (", ".join(listed[:_MOST_IN_HINT]) or "none") + more
+            has = first_few(sorted(set(present)), _MOST_IN_HINT) or "none"
+            raise _unfit(f"the service has no {what} {key}; it has {has}", option)
 
 
 def _unfit(message: str, option: str) -> typer.BadParameter:

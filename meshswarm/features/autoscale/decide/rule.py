@@ -10,12 +10,12 @@ from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
-from meshswarm.control.durations import span
 from meshswarm.features.autoscale.decide.limits import limits_at
 from meshswarm.features.autoscale.decide.needs import History, Need, need_of, whole
 from meshswarm.features.autoscale.decide.outlook import TOLERANCE, Outlook, outlook_of
 from meshswarm.features.autoscale.decide.supply import Supply
 from meshswarm.features.autoscale.decide.trend import Trend
+from meshswarm.formats.wording import span
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Scaling, Step, StepReason
 
 STEP_FACTOR, STEP_REPLICAS = 4, 4

@@ -8,7 +8,6 @@ task of the entry.
 
 import asyncio
 import logging
-import time
 
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.entry.routing import route, sources_of
@@ -32,6 +31,7 @@ from meshswarm.model.entry import (
 )
 from meshswarm.model.task import Task
 from meshswarm.network.endpoints import Standing, standing_of
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
 from meshswarm.store.view import View
@@ -76,9 +76,9 @@ class CertificateKeeper:
         if entry is None or not any(_serves(view, task) for task in _entry_tasks(view)):
             return
         names = await self._names(view, entry.settings)
-        for name in orders.useless(names, rows.values(), _now_ms()):
+        for name in orders.useless(names, rows.values(), now_ms()):
             await self._proposals.propose(ForgetCertificate(name=name))
-        due = orders.due(names, rows, entry.settings, _now_ms())
+        due = orders.due(names, rows, entry.settings, now_ms())
         row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
         if row is not None and entry.account is None:
             await self._make_account(row)
@@ -86,7 +86,7 @@ class CertificateKeeper:
             key = self._opened(SEALED_ACCOUNT, entry.account.key)
             # Any entry may get the challenge, so all should have the account by then.
             await self._routes.confirm(entry.version, everywhere=True)
-            await self._proposals.propose(PutCertificate(certificate=orders.begun(row, _now_ms())))
+            await self._proposals.propose(PutCertificate(certificate=orders.begun(row, now_ms())))
             order = Order(name=row.name, settings=entry.settings, account_key=key)
             self._unsaved = order, await carry_out(order)
 
@@ -99,7 +99,7 @@ class CertificateKeeper:
     async def _make_account(self, needing: Certificate) -> None:
         made = await carry_out(Order())
         if made.error:
-            row = orders.failed(needing, made.error, _now_ms())
+            row = orders.failed(needing, made.error, now_ms())
             await self._proposals.propose(PutCertificate(certificate=row))
             raise Unavailable(made.error)
         account = AcmeAccount(
@@ -123,10 +123,10 @@ class CertificateKeeper:
                 not_before_ms=result.not_before_ms,
                 not_after_ms=result.not_after_ms,
             )
-            row = orders.succeeded(row, issued, _now_ms())
+            row = orders.succeeded(row, issued, now_ms())
             log.info("obtained a certificate name=%s", name)
         else:
-            row = orders.failed(row, result.error, _now_ms(), result.retry_at_ms)
+            row = orders.failed(row, result.error, now_ms(), result.retry_at_ms)
         await self._proposals.propose(PutCertificate(certificate=row))
 
     async def _give(self, request: Request) -> Reply:
@@ -164,7 +164,3 @@ def _entry_tasks(view: View) -> list[Task]:
 def _serves(view: View, task: Task) -> bool:
     node = view.nodes.get(task.node_id) if task.node_id else None
     return standing_of(task, node) is Standing.SERVING
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -6,10 +6,10 @@ for as long as anything suggests that the network has failed.
 
 from attrs import evolve
 
-from meshswarm.control.durations import span
 from meshswarm.control.nodes.mass_outage import is_held
 from meshswarm.features.pools.decide.draft import PROVIDER_FAILS, Draft
 from meshswarm.features.pools.decide.provider_answers import named
+from meshswarm.formats.wording import span
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.node_pool import PoolPhase
 

@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.control.durations import span
+from meshswarm.formats.wording import span
 from meshswarm.model.node import Node
 from meshswarm.model.node_pool import MAX_TEXT, NodePool, PoolEvent, PoolNode, PoolPhase
 from meshswarm.store.topics.pools import StepPool

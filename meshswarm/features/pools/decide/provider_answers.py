@@ -8,8 +8,8 @@ from enum import Enum
 
 from attrs import evolve, frozen
 
-from meshswarm.control.durations import span
 from meshswarm.features.pools.decide.draft import Draft, pause_ms
+from meshswarm.formats.wording import first_few, span
 from meshswarm.model.node import NodeState
 from meshswarm.model.node_pool import MAX_POOL_NODES, MAX_TEXT, NodePool, PoolNode, PoolPhase
 
@@ -117,5 +117,4 @@ def tell_unknown(names: Collection[str]) -> str:
 
 def named(names: Collection[str]) -> str:
     """Return the first few names, and count the others."""
-    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
-    return ", ".join(sorted(names)[:MOST_NAMED]) + more
+    return first_few(sorted(names), MOST_NAMED)

@@ -1,7 +1,6 @@
 """Answer the requests about backups of volumes."""
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from pathlib import Path
@@ -22,6 +21,7 @@ from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts, whole_of
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.volume_backup import BackupSource, KeepOrder
+from meshswarm.pacing import wall_clock
 
 FOLDER = "volume-backups"
 
@@ -93,7 +93,7 @@ class BackupServer:
         async with self._making.setdefault(source.volume, asyncio.Lock()):
             if source.before:
                 await self._run_before(source)
-            packer = Packer(Note(volume=source.volume, created_at_ms=time.time_ns() // 1_000_000))
+            packer = Packer(Note(volume=source.volume, created_at_ms=wall_clock.now_ms()))
             async with self._data.reading(source.volume) as pieces:
                 yield packer.head
                 async for piece in pieces:

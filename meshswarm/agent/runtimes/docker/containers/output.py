@@ -1,7 +1,6 @@
 """Read a container's output: all of it, its last lines, or new lines as they come."""
 
 import functools
-import time
 from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -12,6 +11,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.streams import Latest, end, next_of
 from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.pacing import wall_clock
 
 MANY_FRAMES = 256
 """How many frames are read at once if nobody follows the log."""
@@ -36,7 +36,7 @@ class Output:
     ) -> AsyncGenerator[Lines, None]:
         """Yield the last `tail` lines (None: all) since `since_ms`, and with `follow` new ones as
         they come."""
-        latest = Latest(since_ms if tail is None else time.time_ns() // 1_000_000)
+        latest = Latest(since_ms if tail is None else wall_clock.now_ms())
         if tail:
             latest, last = await self._last(tail, since_ms, latest, follow=follow)
             yield last
