@@ -3,16 +3,12 @@
 The format is that of "HTTP API" in the documentation of Prometheus.
 """
 
-import asyncio
 import json
 from urllib.parse import urlencode
 
-import h11
-
-from meshswarm import __version__
-from meshswarm.cluster.outbound.webhook import connected, failure_of
+from meshswarm.cluster.outbound.http_client import FAILURES, TooLarge, failure_of, request
 from meshswarm.errors import Invalid, Unavailable
-from meshswarm.model.alert_target import Webhook, webhook_of
+from meshswarm.model.alert_target import webhook_of
 from meshswarm.model.task_load import MAX_ANSWER_BYTES, NUMBER_S
 
 PATH = "/api/v1/query"
@@ -23,44 +19,16 @@ async def query(url: str, text: str) -> str:
     parameters = urlencode({"query": text, "timeout": f"{NUMBER_S:g}s"})
     try:
         server = webhook_of(f"{url.rstrip('/').removesuffix(PATH)}{PATH}?{parameters}")
-        async with connected(server) as (reader, writer):
-            status, body = await _get(server, reader, writer)
+        headers = {"Accept": "application/json"}
+        status, body = await request(server, headers, most_bytes=MAX_ANSWER_BYTES)
     except Invalid:
         raise Unavailable("the URL of Prometheus is not valid") from None
-    except (OSError, h11.ProtocolError) as error:
+    except TooLarge:
+        limit = f"{MAX_ANSWER_BYTES >> 10} KiB"
+        raise Unavailable(f"the answer is larger than {limit}; ask for one number") from None
+    except FAILURES as error:
         raise Unavailable(failure_of(error, "Prometheus")) from error
     return _value_of(status, body)
-
-
-async def _get(
-    server: Webhook, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-) -> tuple[int, bytes]:
-    """Send the request, and return the status and the body of the answer."""
-    headers = [
-        ("Host", server.authority),
-        ("User-Agent", f"meshswarm/{__version__}"),
-        ("Accept", "application/json"),
-        ("Connection", "close"),
-    ]
-    http = h11.Connection(h11.CLIENT)
-    request = h11.Request(method="GET", target=server.path, headers=headers)
-    writer.write(http.send(request) + http.send(h11.EndOfMessage()))
-    status, body, left = 0, b"", MAX_ANSWER_BYTES
-    while not isinstance(event := http.next_event(), h11.EndOfMessage):
-        if event is h11.NEED_DATA:
-            data = await reader.read(left + 1)
-            left -= len(data)
-            if left < 0:
-                limit = f"{MAX_ANSWER_BYTES >> 10} KiB"
-                raise Unavailable(f"the answer is larger than {limit}; ask for one number")
-            http.receive_data(data)
-        elif isinstance(event, h11.Response):
-            status = event.status_code
-        elif isinstance(event, h11.Data):
-            body += event.data
-        elif not isinstance(event, h11.InformationalResponse):
-            raise h11.RemoteProtocolError("the connection ended without an answer")
-    return status, body
 
 
 def _value_of(status: int, body: bytes) -> str:
