@@ -130,7 +130,7 @@ def _ended_with_client(
 
 
 class Client(ManagerCalls):
-    """The cluster as seen from outside. Implements `store.cluster_interface.Cluster`."""
+    """The cluster as seen from outside."""
 
     def __init__(
         self,

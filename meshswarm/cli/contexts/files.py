@@ -77,16 +77,20 @@ def dev_contexts() -> list[Path]:
     return [context for context in map(Path, lines) if isfile(context)]
 
 
+def dev_supervisor(root: Path) -> Path:
+    """Return the file that identifies the process that runs the nodes of a dev cluster."""
+    return root / "supervisor.json"
+
+
 def dev_context() -> Path | None:
     """Return the context of the running dev cluster that was started last.
 
     If no dev cluster runs, return that of the last stopped one; None if there was no cluster.
     """
-    from meshswarm.cli.dev.layout import Layout
     from meshswarm.cli.dev.processes import noted
 
     contexts = dev_contexts()
-    running = [each for each in contexts if noted(Layout(each.parent).supervisor) is not None]
+    running = [each for each in contexts if noted(dev_supervisor(each.parent)) is not None]
     return next(reversed(running or contexts), None)
 
 

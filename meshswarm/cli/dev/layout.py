@@ -19,7 +19,13 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.contexts.files import dev_context, dev_contexts, dev_ended, dev_record
+from meshswarm.cli.contexts.files import (
+    dev_context,
+    dev_contexts,
+    dev_ended,
+    dev_record,
+    dev_supervisor,
+)
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 
 PORTS = range(20_000, 32_000)
@@ -98,7 +104,7 @@ class Layout:
     @property
     def supervisor(self) -> Path:
         """Return the file that identifies the process that runs the nodes."""
-        return self.root / "supervisor.json"
+        return dev_supervisor(self.root)
 
     @property
     def log(self) -> Path:

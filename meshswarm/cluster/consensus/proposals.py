@@ -56,7 +56,7 @@ LOOK_S = 0.05
 
 
 class Proposals:
-    """Implements `store.cluster_interface.Cluster` on a manager."""
+    """Carries out commands exactly once and reads the state, on any manager."""
 
     def __init__(
         self,

@@ -2,12 +2,10 @@
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-if TYPE_CHECKING:
-    from meshswarm.compose.attributes.located_value import Shape
+from meshswarm.compose.attributes.located_value import Shape
 
 
 class Support(Enum):
@@ -31,7 +29,7 @@ class Attribute:
 
     path: str
     support: Support
-    shape: "Shape | None" = None
+    shape: Shape | None = None
     """Reads the value. For attributes that are not applied, it only checks what Compose checks."""
     summary: str = ""
     """The purpose of the attribute, as one line of the reference."""

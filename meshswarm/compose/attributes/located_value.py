@@ -5,7 +5,6 @@ from typing import Any
 
 from attrs import frozen
 
-from meshswarm.compose.attributes.attribute import Table
 from meshswarm.compose.diagnostics import NotRunnable, Report, Unfit
 from meshswarm.compose.source import scalars, yaml_source
 from meshswarm.compose.source.interpolate import Variables
@@ -15,7 +14,8 @@ from meshswarm.compose.source.interpolate import Variables
 class Session:
     """The data that all cursors of one `load` share."""
 
-    table: Table
+    table: Mapping[str, Any]
+    """Each `Attribute` by its path. Attributes hold shapes, so their module imports this one."""
     report: Report
     variables: Variables
     directory: str
