@@ -16,7 +16,7 @@ PAUSE_MAX_S = 30.0
 double."""
 
 FINE_S = 60.0
-"""If a part ran for this long before it failed, its pauses begin with the first one again."""
+"""A part that has run for this many seconds without failing starts again at `PAUSE_FIRST_S`."""
 
 
 async def keep_up(

@@ -257,10 +257,10 @@ class Session:
             )
 
     def _note_refusal(self, since: float | None) -> float:
-        """Log that the managers refuse this node's key, once, after `REFUSED_S` without a session.
+        """Log one error when the managers have refused this node's key for `REFUSED_S`.
 
-        `since` is the time of the first refusal; None if there was none. Returns the `since` of the
-        next call.
+        `since` is the time of the first refusal, or None if this is the first. Pass the result to
+        the next call. It is infinite once the error is logged.
         """
         now = asyncio.get_running_loop().time()
         if since is None:

@@ -67,21 +67,21 @@ class Sample:
 
 
 Rule = Callable[[int, Supply, Sample], int]
-"""Returns the number of replicas, given the second, the supply and the latest measure."""
+"""A scaling rule: it maps the time in seconds, the supply and the last sample to replicas."""
 
 
 @frozen(kw_only=True)
 class Score:
-    """How a rule did on a trace."""
+    """The result of running a scaling rule on a trace of load."""
 
     short_s: int
     """Under-provisioned time: the load of a replica was above the target and its tolerance."""
     replica_hours: float
     steps: tuple[tuple[int, int], ...]
-    """The second and the change of each step."""
+    """For each scaling step, its time in seconds and the number of replicas added or removed."""
 
     def most_turns(self, window_s: float) -> int:
-        """Return how often the steps within one window change their direction, at most."""
+        """Return the largest number of turns between scaling up and down in any `window_s`."""
         turns = [(a[0], b[0]) for a, b in pairwise(self.steps) if (a[1] > 0) != (b[1] > 0)]
         within = (
             sum(first <= begin and end < first + window_s for begin, end in turns)

@@ -117,7 +117,7 @@ class Survey:
         return overlap(self._settings.pool, programs.listed("ip", "-4", "route", "show"))
 
     def _public_key(self) -> str:
-        """Return the node's WireGuard key, which is made at first; empty without WireGuard."""
+        """Return the public WireGuard key, and create it if needed; empty without WireGuard."""
         if not (self._settings.wireguard and programs.find("wg")):
             return ""
         if self._tunnel not in links.present() and not programs.inside(None, _has_wireguard):

@@ -53,7 +53,7 @@ class _Feed:
         self.browsers: set[asyncio.Event] = set()
         self.readers: dict[TaskId, asyncio.Task[None]] = {}
         self.looked_at: object = None
-        """The tasks of the view at the last look."""
+        """The table of tasks from which `readers` was last updated, to notice when it changes."""
         self.is_refused = False
 
     def add(self, at_ms: int, replica: str, text: str, kind: str = "note") -> None:

@@ -58,7 +58,10 @@ def _rows(view: View, filters: Filters, *, with_status: bool) -> Iterator[Json |
 
 
 def _is_run_of_listed(view: View, service: Service) -> bool:
-    """Return whether this run goes with a listed service. `stack rm` would remove it twice."""
+    """Return whether this service is a scheduled run of a service that Docker lists.
+
+    Such runs are not listed, because `docker stack rm` would try to remove them a second time.
+    """
     run = view.runs.get(service.id)
     job = view.jobs.get(run.job_id) if run and run.job_id else None
     return job is not None and job_beside(view, view.service_named(job.spec.name)) is not None

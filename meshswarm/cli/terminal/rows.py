@@ -272,7 +272,7 @@ def node_row(
     votes: Votes = Votes(),
     overlay: Overlay | None = None,
 ) -> Row:
-    """Return the row of a node. The rows of one view can share its `overlay`."""
+    """Return the row of a node. Pass `overlay` to avoid computing it again for each node."""
     overlay = overlay or Overlay(view)
     is_manager = node.role is NodeRole.MANAGER
     no_vote = votes.why_not(node.id) if is_manager else ""

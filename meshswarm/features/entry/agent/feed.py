@@ -121,8 +121,10 @@ class EntryFeed:
         return Publisher(traefik, partial(self._holds.put, held.task_id), on_places)
 
     async def _listen(self, routes: Routes, tasks: Sequence[Held]) -> dict[TaskId, str]:
-        """Return the URL at which each task reaches the agent, if the cluster has an account or a
-        service that goes to zero."""
+        """Listen for the entry's tasks, and return the URL at which each reaches this agent.
+
+        The result is empty unless the cluster has an ACME account or a service that scales to zero.
+        """
         account = routes.http_entries.get(ENTRY)
         if account is not None:
             self._challenges.thumbprint = account.thumbprint
