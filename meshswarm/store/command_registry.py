@@ -9,6 +9,7 @@ from typing import Any
 from attrs import frozen
 
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.wording import count
 from meshswarm.model.access import AccessRole
 from meshswarm.store import command_phrases as say
 from meshswarm.store import commands
@@ -104,7 +105,7 @@ REGISTRY: Mapping[type, Row] = {
     commands.MoveTasks: Row(users.move_tasks, say.move_tasks),
     commands.PutConfig: Row(
         configs.put_config,
-        lambda c, _: f"put config {c.name}: {say.count(len(c.data), 'byte')}",
+        lambda c, _: f"put config {c.name}: {count(len(c.data), 'byte')}",
         configs.put_configs,
         needs=DEPLOY,
     ),
@@ -235,7 +236,7 @@ REGISTRY: Mapping[type, Row] = {
     member_commands.FinishRemoval: Row(members.finish_removal, "remove node {node_id}"),
     commands.PutSecretsKey: Row(
         files.put_secrets_key,
-        lambda c, _: f"seal the key of secrets for {say.count(len(c.sealed_for), 'manager')}",
+        lambda c, _: f"seal the key of secrets for {count(len(c.sealed_for), 'manager')}",
     ),
     # Agents
     commands.RegisterNode: Row(agents.register_node, say.register_node),
@@ -281,9 +282,7 @@ REGISTRY: Mapping[type, Row] = {
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,
-        lambda c, _: (
-            f"network {c.network.name} has {say.count(len(c.network.services), 'service')}"
-        ),
+        lambda c, _: f"network {c.network.name} has {count(len(c.network.services), 'service')}",
     ),
     network_commands.ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),

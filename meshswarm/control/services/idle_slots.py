@@ -465,4 +465,4 @@ def _is_history(task: Task, is_job: bool) -> bool:
     return state.is_terminal and not is_needed and task.desired is not DesiredState.REMOVE
 
 
-WaitKey = WaitKey  # the name up to release 0.3
+Told = WaitKey  # the name up to release 0.3
