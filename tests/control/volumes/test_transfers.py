@@ -27,7 +27,7 @@ from meshswarm.store.topics.volume_transfers import (
     ReportTransfer,
 )
 from meshswarm.store.transaction import Transaction
-from tests.control.test_volumes import DRAINED, N1, N2, N3, database, unnamed, volume
+from tests.control.volumes.test_homes import DRAINED, N1, N2, N3, database, unnamed, volume
 from tests.support.builders import NOW_MS, commit, task, view
 from tests.support.deciding import carried_out, decided
 
