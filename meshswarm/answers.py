@@ -1,6 +1,6 @@
 """The values that managers answer to clients: their status, lines of logs, and who was elected."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from attrs import Factory, frozen
 
@@ -197,3 +197,14 @@ class NodeStats:
     answers."""
     tasks: Mapping[str, TaskStats] = Factory(dict)
     """The tasks by id, without those that ended meanwhile or do not answer."""
+
+
+LEADER = "Leader"
+"""The name that a manager reports for its state when it leads."""
+
+
+def leader_of(answers: Iterable[Answer]) -> ManagerStatus | None:
+    """Return the leader: the manager with the highest term of those that claim to lead."""
+    said = [answer.status for answer in answers if answer.status is not None]
+    leading = [status for status in said if status.raft_state == LEADER]
+    return max(leading, key=lambda status: status.term, default=None)

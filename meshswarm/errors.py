@@ -191,3 +191,15 @@ def from_wire(value: object) -> MeshswarmError:
             )
         case _:
             return MeshswarmError(f"the peer answered with an unreadable error: {value!r:.200}")
+
+
+def first_of(errors: ExceptionGroup) -> BaseException:
+    """Return the error that explains a group of errors from parallel requests.
+
+    That is a broken pipe, if nobody reads our output any more, or else the first `MeshswarmError`.
+    """
+    found: BaseException | None = errors.subgroup(BrokenPipeError)
+    found = found or errors.subgroup(MeshswarmError)
+    while isinstance(found, BaseExceptionGroup):
+        found = found.exceptions[0]
+    return found or errors

@@ -1,29 +1,41 @@
-"""Import each command only when somebody uses it, so that all commands start quickly."""
+"""Import each command only when somebody runs it, so that all commands start quickly.
 
-from collections.abc import Iterator, Mapping, MutableMapping
+`meshswarm --help` and the shell's completion import none. They work on stand-ins, which are made
+from `outline.json`. `python3 tools/run.py references` writes that file from the real commands.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from functools import cache, partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import typer
-from typer.core import TyperGroup
-from typer.main import get_command
+from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
+from typer.main import get_command, get_param_completion
+
+from meshswarm.cli.terminal import complete
 
 if TYPE_CHECKING:
-    from typer.core import TyperCommand
-
     Command = TyperCommand | TyperGroup
+
+OUTLINE = Path(__file__).with_name("outline.json")
+"""The summary and the parameters of each command, by its path such as `service ls`."""
 
 
 class Commands(MutableMapping[str, "Command"]):
-    """The commands of a group by name. Each is imported on its first use."""
+    """The commands of a group by name. `make` makes each from its name and place on first use."""
 
-    def __init__(self, places: Mapping[str, str]) -> None:
-        self._places = dict(places)
+    def __init__(
+        self, places: Mapping[str, str], make: "Callable[[str, str], Command] | None" = None
+    ) -> None:
+        self._places, self._make = dict(places), make or _load
         self._made: dict[str, Command] = {}
 
     def __getitem__(self, name: str) -> "Command":
         if name not in self._made:
-            self._made[name] = _load(name, self._places[name])
+            self._made[name] = self._make(name, self._places[name])
         return self._made[name]
 
     def __setitem__(self, name: str, command: "Command") -> None:
@@ -45,7 +57,7 @@ class Commands(MutableMapping[str, "Command"]):
 
 
 def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
-    """Return the class of a group of commands, each given as `module:function` or `module:app`."""
+    """Return the class of the root, with commands given as `module:function` or `module:app`."""
 
     class LazyGroup(TyperGroup):
         def __init__(self, **options: Any) -> None:
@@ -53,6 +65,14 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
             commands.update(options.pop("commands", None) or {})
             super().__init__(**options)
             self.commands = cast("MutableMapping[str, Any]", commands)
+
+        def get_command(self, ctx: Any, cmd_name: str) -> Any:
+            if ctx.resilient_parsing:  # the shell asks for completions
+                return outlined().get_command(ctx, cmd_name)
+            return super().get_command(ctx, cmd_name)
+
+        def format_commands(self, ctx: Any, formatter: Any) -> None:
+            outlined().format_commands(ctx, formatter)
 
     return LazyGroup
 
@@ -67,3 +87,36 @@ def _load(name: str, place: str) -> "Command":
         return cast("Command", group.commands[name])
     app.command(name=name)(found)
     return cast("Command", get_command(app))
+
+
+@cache
+def outlined() -> TyperGroup:
+    """Return a root of stand-ins, which know their summaries and parameters but cannot run."""
+    outline = json.loads(OUTLINE.read_bytes())
+    root = TyperGroup()
+    root.commands = _stand_ins(outline, "")
+    return root
+
+
+def _stand_ins(outline: Mapping[str, Any], group: str) -> "MutableMapping[str, Any]":
+    paths = ((path.rpartition(" "), path) for path in outline)
+    below = {name: path for (parent, _, name), path in paths if parent == group}
+    return Commands(below, partial(_stand_in, outline))
+
+
+def _stand_in(outline: Mapping[str, Any], name: str, path: str) -> "Command":
+    fields = outline[path] | {"params": list(map(_parameter, outline[path]["params"]))}
+    if not (below := _stand_ins(outline, path)):
+        return TyperCommand(name=name, **fields)
+    group = TyperGroup(name=name, **fields)
+    group.commands = below
+    return group
+
+
+def _parameter(described: Mapping[str, Any]) -> TyperArgument | TyperOption:
+    """Return a parameter that takes any text. Its `values` are words, or a function's name."""
+    fields = dict(described)
+    names, values = fields.pop("names"), fields.pop("values", ())
+    find = getattr(complete, values) if isinstance(values, str) else lambda: values
+    kind = TyperOption if names[-1].startswith("-") else TyperArgument
+    return kind(param_decls=names, autocompletion=get_param_completion(find), **fields)

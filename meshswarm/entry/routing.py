@@ -18,6 +18,9 @@ from meshswarm.model.service import Service
 TO_HTTPS = "https-redirect"
 """A middleware that every stack may use without defining it."""
 
+UNDEFINED = "no label defines"
+"""The words in each problem that a definition in another service of the stack would remove."""
+
 _MIDDLEWARE, _BALANCER = "middleware", "service"
 _BUILT_IN = {(_MIDDLEWARE, TO_HTTPS), (_BALANCER, "noop@internal")}
 
@@ -138,7 +141,7 @@ class _Joining:
         if "@" in name:
             raise Invalid(f"the entry does not offer {name:.60}")
         raise Invalid(
-            f"no label defines traefik.http.{kind}s.{name:.60}: define it in this stack, "
+            f"{UNDEFINED} traefik.http.{kind}s.{name:.60}: define it in this stack, "
             "or for all stacks with `meshswarm entry enable --label`"
         )
 

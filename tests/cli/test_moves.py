@@ -6,8 +6,8 @@ import json
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.waiting.slots import Goal, is_reached, progress
 from meshswarm.cli.main import main
-from meshswarm.cli.services.wait_state import Goal, is_reached, progress
 from meshswarm.control.explain.why import why
 from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.ids import NodeId

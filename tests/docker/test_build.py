@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.builds.context import pack
-from meshswarm.cli.stacks.project import load_stack
+from meshswarm.actions.builds.context import pack
+from meshswarm.actions.stacks.project import load_stack
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.builds.agent.client_engine import ClientEngine
 from meshswarm.features.builds.agent.engine_build import EngineBuild

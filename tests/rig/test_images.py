@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.actions.images.local_image import LocalImage
 from meshswarm.cli.contexts.connection import connect
-from meshswarm.cli.images.local_image import LocalImage
 from meshswarm.cli.main import main
 from meshswarm.model.image_messages import DAMAGED, TIDY
 from meshswarm.store.lookups.images import engine_nodes

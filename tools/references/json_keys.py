@@ -5,6 +5,9 @@ from enum import Enum
 
 from attrs import frozen
 
+from meshswarm.actions.checks.overlay_status import Transport
+from meshswarm.actions.stacks.changes import Change
+from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli.clients import commands as clients
 from meshswarm.cli.clients.credentials import credential_row
@@ -18,12 +21,9 @@ from meshswarm.cli.images.rows import image_row
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs import stream as log_stream
 from meshswarm.cli.networks import rows as network_rows
-from meshswarm.cli.networks.overlay_status import Transport
 from meshswarm.cli.registries.rows import login_row
 from meshswarm.cli.services import why
 from meshswarm.cli.simulate import output as simulate_output
-from meshswarm.cli.stacks.changes import Change
-from meshswarm.cli.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.cli.tasks import task_list, top_rows
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.volume_transfers import commands as volume_move

@@ -1,5 +1,5 @@
 """Resolve the tags of images to digests, and store logins, for programs that have a `Client`.
 
-`pins` decides, `resolving` asks the nodes, and `logins` checks and stores logins. Nothing here
-prints, or talks to a registry itself: the engines of nodes do that.
+`pins` decides, `resolving` asks the nodes, `logins` checks and stores logins, and `deploying`
+joins them for a deploy or an update. Only the engines of nodes talk to a registry.
 """

@@ -4,6 +4,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from meshswarm.actions.events import Level, Notice
 from meshswarm.api.access import caller_of
 from meshswarm.api.dashboard import deploy, terminal, what_if
 from meshswarm.api.dashboard.children import COMMAND, run_child
@@ -25,9 +26,9 @@ async def _do(request: Request) -> Response:
     arguments = verb.arguments(fields) + (["--detach"] if verb.waits else [])
     warnings: list[str] = []
 
-    async def take(kind: str, line: str) -> None:
-        if line.startswith("warning: ") and len(warnings) < MAX_WARNINGS:
-            warnings.append(f"W{line[1:]}.")
+    async def take(_: str, notice: Notice) -> None:
+        if notice.level is Level.WARNING and len(warnings) < MAX_WARNINGS:
+            warnings.append(f"Warning: {notice.text}.")
 
     await run_child(backend_of(request), caller, COMMAND, {"arguments": arguments}, take)
     message = " ".join((verb.done.format_map(fields), *warnings))

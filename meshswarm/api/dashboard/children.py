@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 
 from attrs import frozen
 
+from meshswarm.actions.events import Level, Notice
 from meshswarm.api.backend import Backend
 from meshswarm.errors import MeshswarmError, Unavailable, from_wire
 from meshswarm.mesh.peers import Peer
@@ -53,7 +54,7 @@ PLAN = Work("plan", "plan", 180)
 DEPLOY = Work("deploy", "deploy", 420)
 
 Take = Callable[[str, Any], Awaitable[None]]
-"""Takes the kind and the value of one result."""
+"""Takes the kind and the value of one result. The value of the kind `notice` is a `Notice`."""
 
 _running: WeakKeyDictionary[Backend, Counter[Work]] = WeakKeyDictionary()
 
@@ -154,7 +155,7 @@ async def _read(child: asyncio.subprocess.Process, work: Work, take: Take) -> No
         kind, value = json.loads(line)
         if kind == "error":
             raise from_wire(value)
-        await take(kind, value)
+        await take(kind, Notice(Level(value[0]), value[1]) if kind == "notice" else value)
         await asyncio.sleep(0)  # lines that are there already would not let the loop turn
     if code := await child.wait():
         log.error("a %s of the dashboard failed code=%s output=%r", work.noun, code, stray)

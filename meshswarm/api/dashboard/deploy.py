@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from meshswarm.actions.events import Level, Notice
 from meshswarm.api.access import caller_of
 from meshswarm.api.dashboard import chart
 from meshswarm.api.dashboard.buttons import command
@@ -35,7 +36,7 @@ MAX_ROWS = 200
 MAX_NOTES = 20
 """The number of shown warnings, and of the last lines of a deploy's progress."""
 
-_PLACED = re.compile(r"(?:warning: |note: )?(?:compose\.yml:(?:(\d+)([^:]*):)? )?(.*)", re.DOTALL)
+_PLACED = re.compile(r"(?:compose\.yml:(?:(\d+)([^:]*):)? )?(.*)", re.DOTALL)
 
 
 @frozen
@@ -76,8 +77,8 @@ async def _plan(request: Request) -> Response:
 
     async def work(push: Push) -> None:
         async def take(kind: str, value: Any) -> None:
-            if kind == "say":
-                said.append(value)
+            if kind == "notice":
+                said.append(str(value) if value.level is Level.HINT else value.text)
             else:
                 _check_stack(caller, value["stack"])
                 await push(_shown(caller, "plan", notes=_notes(said[:MAX_NOTES]), **_drawn(value)))
@@ -142,12 +143,12 @@ async def _deploy(request: Request) -> Response:
     stack = ""
 
     async def work(push: Push) -> None:
-        async def take(kind: str, value: str) -> None:
+        async def take(kind: str, value: str | Notice) -> None:
             nonlocal stack
-            if kind == "stack":
-                stack = value
+            if isinstance(value, Notice):
+                lines.append(str(value))
             else:
-                lines.append(value)
+                stack = value
             await push(_shown(caller, "deploying", stack=stack, lines=lines))
 
         try:

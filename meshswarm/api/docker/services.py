@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshswarm.actions.services.change import submit
 from meshswarm.api.docker.bodies import Json, json_of, unknown_fields
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for, version_of
 from meshswarm.api.docker.filters import Filters, filters_of
@@ -20,11 +21,13 @@ from meshswarm.api.docker.service_rows import service_row, service_status, shown
 from meshswarm.api.docker.specs import changes
 from meshswarm.api.docker.specs.shape import SERVICE, with_defaults
 from meshswarm.api.exchange import Unclassified
+from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.ids import digest_id
 from meshswarm.model.service import Service
-from meshswarm.store.commands import RemoveService
+from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.handlers.cron_services import job_beside
+from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 
 
@@ -86,9 +89,8 @@ async def create_service(request: Request) -> Response:
         command, warnings = changes.creation(view, posted)
     if name.lower() in map(str.lower, view.service_ids):  # DNS cannot tell them apart
         raise changes.name_taken(name)
-    warnings += await take_login(request, view, command)
     try:
-        await client.propose(command)
+        warnings += await _submit(request, client, view, command)
     except Conflict:
         if name in (await state_for(request)).service_ids:
             raise changes.name_taken(name) from None
@@ -122,14 +124,25 @@ async def update_service(request: Request) -> Response:
     else:
         async with _naming_local_networks(request):
             command, warnings = changes.update(view, service, posted, version_of(request))
-    warnings += await take_login(request, view, command)
     try:
-        await client.propose(command)
+        warnings += await _submit(request, client, view, command)
     except Conflict:
         if named_service(request, await state_for(request)).version != version:
             raise out_of_sequence() from None
         raise
     return reply({"Warnings": unknown_fields(unknown) + warnings or None})
+
+
+async def _submit(request: Request, client: Client, view: View, command: PostService) -> list[str]:
+    """Check and propose the command, and return its warnings. A refused one stores no login."""
+    warnings: list[str] = []
+
+    async def log_in(_client: Client, _view: View, checked: list[Command]) -> list[Command]:
+        warnings.extend(await take_login(request, view, command))
+        return checked
+
+    result = await submit(client, view, command, amend=log_in)
+    return [*warnings, *result.warnings]
 
 
 @asynccontextmanager

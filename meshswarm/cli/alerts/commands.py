@@ -81,7 +81,7 @@ def ls(
     Example: `meshswarm alert ls`
     """
     from meshswarm.cli.alerts.rows import receivers
-    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     async def make(client: "Client", view: "View") -> "Listing":
@@ -141,8 +141,8 @@ def status(
     Example: `meshswarm alert status`
     """
     from meshswarm.cli.alerts import rows
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.features.alerts.decide.firing import TABLES
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     async def make(_: "Client", view: "View") -> "Listing":

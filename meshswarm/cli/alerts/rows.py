@@ -1,10 +1,9 @@
 """Make the rows of `alert ls` and `alert status`. Pure. The keys of rows are the JSON contract."""
 
-from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.formats.wording import first_few
+from meshswarm.formats.wording import age, first_few
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.view import View

@@ -163,9 +163,9 @@ async def _change(
 
 async def _show(client: "Client", options: Options, name: str) -> None:
     from meshswarm.cli.autoscale import status
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import show, show_document
     from meshswarm.errors import NotFound
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.handlers.autoscale import scaling_of
     from meshswarm.store.view import Table
 

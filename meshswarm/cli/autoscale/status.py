@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import plain
 from meshswarm.client import Client
 from meshswarm.features.autoscale.decide.limits import is_active, limits_at
 from meshswarm.features.autoscale.decide.needs import Need, whole
@@ -15,7 +14,8 @@ from meshswarm.ids import ServiceId
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.autoscale import Autoscale, Metric, Step
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Service
+from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant
 
 NO_LOOK = "the leader has not looked at the service yet"
@@ -116,17 +116,3 @@ def details(setting: Autoscale, steps: Sequence[Step], now_ms: int) -> Iterator[
         yield f"schedule: {period}{' (now)' if is_active(period, now_ms) else ''}"
     for step in reversed(steps):
         yield f"{span(now_ms - step.at_ms)} ago: {step.before} -> {step.after}, {step.message}"
-
-
-def after_scaling(spec: ServiceSpec, now_ms: int) -> str:
-    """Return what becomes of the replicas that a user has set for an autoscaled service."""
-    assert spec.autoscale is not None, "the caller has looked"
-    low, high = limits_at(spec.autoscale, now_ms)
-    name, window = spec.name, span(1_000 * spec.autoscale.scale_down_after_s)
-    if spec.replicas < low:
-        then = f"it returns to its minimum of {low} within seconds"
-    elif spec.replicas > high:
-        then = f"it returns to its maximum of {high} within seconds"
-    else:
-        then = f"load may raise the number at once, and lower it after {window}"
-    return f"{name} is autoscaled: {then}; `meshswarm service autoscale {name} --off` ends that"

@@ -16,7 +16,8 @@ from meshswarm.cli.nodes.new_node_options import (
     NoStart,
     Runtimes,
 )
-from meshswarm.cli.terminal.messages import count, say
+from meshswarm.cli.terminal.messages import say
+from meshswarm.formats.wording import count
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -180,8 +180,8 @@ def ls(
 
     Example: `meshswarm client ls --filter role=admin`
     """
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import Column, Listing
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     columns = (
@@ -202,8 +202,8 @@ def ls(
 
 def client_row(member: "Member", now_ms: int) -> "Row":
     """Return a client for programs."""
-    from meshswarm.cli.terminal.messages import age
     from meshswarm.cli.terminal.rows import instant
+    from meshswarm.formats.wording import age
 
     return {
         "name": member.name,

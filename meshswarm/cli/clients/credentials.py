@@ -105,10 +105,10 @@ def credentials(
 
     Example: `meshswarm client credentials --filter client=anna`
     """
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import Column, Listing
     from meshswarm.cluster.clients.needs import TABLE_NEEDS
     from meshswarm.model.access import check_role
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.handlers.credentials import holder_of
     from meshswarm.store.view import Table
 
@@ -138,8 +138,8 @@ def credentials(
 
 def credential_row(credential: "Credential", client: str, now_ms: int) -> "Row":
     """Return a credential for programs."""
-    from meshswarm.cli.terminal.messages import age
     from meshswarm.cli.terminal.rows import instant
+    from meshswarm.formats.wording import age
 
     ends_ms = credential.expires_at_ms
     return {

@@ -80,8 +80,8 @@ def ls(
 
     Example: `meshswarm cluster token ls --filter role=manager`
     """
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import Column, Listing
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     columns = (
@@ -105,7 +105,7 @@ def ls(
 
 def token_row(token: "Stored", now_ms: int) -> "Row":
     """Return a token for programs, without its secret."""
-    from meshswarm.cli.terminal.messages import age
+    from meshswarm.formats.wording import age
 
     ends_ms = token.expires_at_ms
     return {

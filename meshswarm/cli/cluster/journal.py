@@ -60,7 +60,7 @@ def document(report: "Report") -> dict[str, object]:
     The keys are the fields of `Report`, `sound`, `advice`, and `term`, `vote` and `commit_index`
     from the hard state. Unknown values are null.
     """
-    from meshswarm.cli.terminal.rows import plain
+    from meshswarm.reports.plain import plain
 
     known = plain(report)
     assert isinstance(known, dict), "an attrs value is a map"
@@ -79,7 +79,7 @@ def document(report: "Report") -> dict[str, object]:
 def lines(report: "Report") -> list[str]:
     """Return the report for people: the content of the log, its damage, and what to do."""
     from meshswarm.cli.cluster.status_tables import size
-    from meshswarm.cli.terminal.messages import count
+    from meshswarm.formats.wording import count
 
     hard = report.hard_state
     entries = "none"

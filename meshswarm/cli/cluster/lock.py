@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
+from meshswarm.formats.wording import listed
 
 if TYPE_CHECKING:
     from meshswarm.answers import Answer, ManagerStatus

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from meshswarm.cli.terminal.arguments import ThisNode
-from meshswarm.cli.terminal.messages import now_ms, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.cli.cluster.recovery_report import Outlook

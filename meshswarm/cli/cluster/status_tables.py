@@ -33,24 +33,16 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
+from meshswarm.answers import LEADER as LEADER
 from meshswarm.answers import LOCKED, Answer, ManagerStatus
+from meshswarm.answers import leader_of as leader_of
 from meshswarm.cli.cluster.voting_notes import Votes
-from meshswarm.cli.terminal.messages import listed
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import plain
 from meshswarm.errors import NO_QUORUM
+from meshswarm.formats.wording import listed
 from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
-
-LEADER = "Leader"
-"""The name that a manager reports for its state when it leads."""
-
-
-def leader_of(answers: Iterable[Answer]) -> ManagerStatus | None:
-    """Return the leader: the manager with the highest term of those that claim to lead."""
-    said = [answer.status for answer in answers if answer.status is not None]
-    leading = [status for status in said if status.raft_state == LEADER]
-    return max(leading, key=lambda status: status.term, default=None)
+from meshswarm.reports.plain import plain
 
 
 def votes_of(answers: Iterable[Answer]) -> Votes:

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.actions.files import put, row_of
 from meshswarm.cli.terminal.complete import complete_file
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
-from meshswarm.cli.terminal.messages import age, now_ms, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -24,6 +25,8 @@ from meshswarm.cli.terminal.options import (
     options_of,
 )
 from meshswarm.cli.terminal.pair_arguments import split_pair
+from meshswarm.formats.wording import age
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.answers import FileRow
@@ -31,10 +34,7 @@ if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.model.config import Config
     from meshswarm.model.file import FileKind, Secret
-    from meshswarm.store.commands import Command
 
-OWNER_LABEL = "io.meshswarm.stack"
-"""The label with the name of the stack whose file defines the config or secret."""
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[
@@ -183,7 +183,7 @@ def update(
     content = None if file is None and literal is None else _content(file, literal)
 
     async def work(client: "Client") -> None:
-        from meshswarm.cli.services.wait_state import Goal
+        from meshswarm.actions.waiting.slots import Goal
         from meshswarm.cli.terminal.progress import wait
         from meshswarm.store.commands import UseNewest
 
@@ -240,62 +240,12 @@ def rm(
 # --- requests to the cluster ----------------------------------------------------------------------
 
 
-async def put(
-    client: "Client",
-    kind: "FileKind",
-    name: str,
-    content: bytes | None,
-    labels: dict[str, str],
-    version: int | None = None,
-    present: "Config | Secret | None" = None,
-) -> "Command":
-    """Return the command that stores this content.
-
-    With `content` None, the command keeps the content of `present`.
-    """
-    from meshswarm.ids import Version
-    from meshswarm.model.config import Config
-    from meshswarm.model.file import FileKind, Secret
-    from meshswarm.store.commands import PutConfig, PutSecret
-
-    if content is not None:
-        _check_size(kind, name, len(content))
-    at = None if version is None else Version(version)
-    if content is None and isinstance(present, Secret):
-        return PutSecret(
-            name=name,
-            sealed=present.sealed,
-            digest=present.digest,
-            key_id=present.key_id,
-            labels=labels,
-            version=at,
-        )
-    if content is None:
-        assert isinstance(present, Config), "without new content there is an old one"
-        content = present.data
-    if kind is FileKind.CONFIG:
-        return PutConfig(name=name, data=content, labels=labels, version=at)
-    return await client.sealed(name, content, labels=labels, version=at)
-
-
 async def _present(client: "Client", kind: "FileKind", name: str) -> "Config | Secret":
     from meshswarm.errors import NotFound
 
     row = await row_of(client, kind, name)
     if row is None:
         raise NotFound(f"there is no {kind.value} {name!r}", hint=f"meshswarm {kind.value} ls")
-    return row
-
-
-async def row_of(client: "Client", kind: "FileKind", name: str) -> "Config | Secret | None":
-    """Return the config or secret with this name, or None."""
-    from meshswarm.model.config import Config
-    from meshswarm.model.file import FileKind, Secret
-    from meshswarm.store.view import Table
-
-    table = Table.CONFIGS if kind is FileKind.CONFIG else Table.SECRETS
-    row = await client.row(table, name)
-    assert row is None or isinstance(row, Config | Secret), f"{table} holds {row!r:.50}"
     return row
 
 
@@ -317,27 +267,6 @@ def _check_name(name: str) -> None:
         full_name(name)
     except Unfit as error:
         raise typer.BadParameter(str(error), param_hint="NAME") from None
-
-
-def _check_size(kind: "FileKind", name: str, size: int) -> None:
-    """Raise an error if the content is too large, before it is sent, or if a secret is empty.
-
-    Content that is far too large cannot be sent at all. An empty secret means that the command that
-    should write it has failed, as in `make-password | ...`.
-    """
-    from meshswarm.compose.convert.files import MAX_BYTES
-    from meshswarm.errors import Invalid
-    from meshswarm.model.file import FileKind
-
-    if not size and kind is FileKind.SECRET:
-        hint = f"printf %s PASSWORD | meshswarm secret create {name} -"
-        raise Invalid(f"the content is empty, so secret {name} is not stored", hint=hint)
-    most = MAX_BYTES[kind]
-    if size > most:
-        raise Invalid(
-            f"{kind.value} {name} has {size} bytes, and at most {most} are allowed",
-            hint="split the content, or put it into the image or a volume",
-        )
 
 
 def _content(file: Path | None, literal: str | None) -> bytes:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from meshswarm.actions.user_folders import state_home
 from meshswarm.cli.contexts.files import (
     Found,
     built_in_contexts,
@@ -13,11 +14,10 @@ from meshswarm.cli.contexts.files import (
     dev_context,
     dev_ended,
     existing,
-    state_home,
 )
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
-from meshswarm.errors import MeshswarmError
+from meshswarm.errors import first_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -100,15 +100,3 @@ def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:
         return asyncio.run(session())
     except ExceptionGroup as errors:
         raise first_of(errors) from errors
-
-
-def first_of(errors: ExceptionGroup) -> BaseException:
-    """Return the error that explains a group of errors from parallel requests.
-
-    That is a broken pipe, if nobody reads our output any more, or else the first `MeshswarmError`.
-    """
-    found: BaseException | None = errors.subgroup(BrokenPipeError)
-    found = found or errors.subgroup(MeshswarmError)
-    while isinstance(found, BaseExceptionGroup):
-        found = found.exceptions[0]
-    return found or errors

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from meshswarm.actions.user_folders import state_home
 from meshswarm.errors import MeshswarmError, NotFound
 
 SYSTEM_CONTEXT = Path("/etc/meshswarm/client.toml")
@@ -33,11 +34,6 @@ class Found:
 
 
 # --- the places of files --------------------------------------------------------------------------
-
-
-def state_home() -> Path:
-    """Return the folder for this user's saved state (XDG Base Directory Specification)."""
-    return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "meshswarm"
 
 
 def config_home() -> Path:

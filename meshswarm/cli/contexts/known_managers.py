@@ -13,7 +13,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.contexts.files import state_home
+from meshswarm.actions.user_folders import state_home
 from meshswarm.client import connected
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec

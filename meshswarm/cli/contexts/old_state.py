@@ -5,7 +5,9 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from meshswarm.cli.terminal.messages import age, now_ms, say
+from meshswarm.cli.terminal.messages import say
+from meshswarm.formats.wording import age
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.answers import FileRow

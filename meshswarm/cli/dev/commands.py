@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.terminal.messages import count, say, seconds
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.formats.wording import count, seconds
 
 if TYPE_CHECKING:
     from meshswarm.answers import Answer
@@ -169,7 +170,7 @@ def _kill_leader(options: Options, layout: "Layout") -> None:
     from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
     from meshswarm.cli.dev.live import program
     from meshswarm.cli.terminal.output import show_document
-    from meshswarm.cli.terminal.rows import plain
+    from meshswarm.reports.plain import plain
 
     async def measure() -> Cost:
         async with options.connect(layout.client) as client:

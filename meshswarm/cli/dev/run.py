@@ -6,12 +6,17 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from meshswarm.actions.events import Accepted, Event, Level, Notice
+from meshswarm.actions.stacks.deploy import deploy
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.project import load_stack
 from meshswarm.cli.dev import control, engine, layout, processes
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.dashboard import entrances
@@ -25,12 +30,11 @@ from meshswarm.cli.dev.live import (
     try_next,
 )
 from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
-from meshswarm.cli.stacks.changes import with_kept_replicas
-from meshswarm.cli.stacks.deploy import load_stack, put_files, put_stack, with_images
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Options
+from meshswarm.cli.terminal.messages import say, say_notice
+from meshswarm.cli.terminal.options import Options
+from meshswarm.cli.terminal.progress import printing
 from meshswarm.errors import MeshswarmError
-from meshswarm.store.commands import PutStack
+from meshswarm.model.resolve import Resolve
 from meshswarm.store.view import Table
 
 if TYPE_CHECKING:
@@ -49,7 +53,7 @@ class Wanted:
 
     def stack(self) -> "Loaded | None":
         """Return the stack to deploy. Errors in its file are raised before anything is started."""
-        return None if self.deploy is None else load_stack(self.deploy, None)
+        return None if self.deploy is None else load_stack(self.deploy, None, say_notice)
 
     def layout(self, root: Path) -> Layout:
         """Return the cluster's files in `root`, which are created if necessary."""
@@ -86,13 +90,20 @@ async def _run(options: Options, files: Layout, stack: "Loaded | None") -> None:
     async with supervising(files, screen.tell), options.connect(files.client) as client:
         await wait_until_up(client, files, screen.tell)
         if stack is not None:
-            await put_files(client, stack)
-            spec = with_kept_replicas(await client.read(Table.SERVICES), stack)
-            outcome = await client.propose(PutStack(spec=spec))
-            for name, effect in outcome.effects:
-                screen.tell(f"{name} {effect}")
+            choices = Choices(resolve=Resolve.NEVER)  # the live view must not wait for a registry
+            await deploy(client, stack, choices, wait_s=None, tell=partial(_show_on, screen))
         screen.entrances = await entrances(client, files)
         await screen.run(client, options)
+
+
+def _show_on(screen: Screen, event: Event) -> None:
+    """Show the effects and warnings of a deploy. The screen follows its progress by itself."""
+    match event:
+        case Accepted(effects):
+            for name, effect in effects:
+                screen.tell(f"{name} {effect}")
+        case Notice(Level.WARNING):
+            screen.tell(str(event))
 
 
 def in_background(options: Options, wanted: Wanted) -> None:
@@ -131,8 +142,8 @@ async def _wait_until_up(options: Options, files: Layout) -> tuple[str | None, l
 
 async def _deploy(options: Options, files: Layout, stack: "Loaded") -> None:
     async with options.connect(files.client) as client:
-        built = await with_images(client, stack)
-        await put_stack(client, options, built, detach=False, timeout_s=WAIT_S)
+        with printing(options) as tell:
+            await deploy(client, stack, tell=tell)
 
 
 def _detached(files: Layout) -> "subprocess.Popen[bytes]":

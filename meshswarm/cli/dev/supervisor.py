@@ -21,7 +21,8 @@ from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.dashboard import forwarding
 from meshswarm.cli.dev.hosts import end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
-from meshswarm.cli.terminal.messages import count, say
+from meshswarm.cli.terminal.messages import say
+from meshswarm.formats.wording import count
 
 STOP_S = 1.5
 """The time that nodes have to stop before they are killed.

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
 from meshswarm.cli.disks.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.volume_copies import Copies, Copy
-from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.output import Listing, Row
 from meshswarm.cli.terminal.rows import node_name
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound, Unavailable
+from meshswarm.formats.wording import listed
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.store.lookups.disks import TABLES, Needs
 from meshswarm.store.lookups.names import meant

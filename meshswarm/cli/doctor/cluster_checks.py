@@ -13,9 +13,8 @@ from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
-from meshswarm.cli.terminal.messages import count
 from meshswarm.errors import KeyRefused
-from meshswarm.formats.wording import first_few
+from meshswarm.formats.wording import count, first_few
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.handlers.restored import GONE

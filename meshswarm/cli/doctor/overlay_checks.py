@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
+from meshswarm.actions.checks.network_warnings import port_warnings
+from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.cli.networks.network_warnings import port_warnings
-from meshswarm.cli.networks.overlay_status import Overlay
-from meshswarm.cli.terminal.messages import count
+from meshswarm.formats.wording import count
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from meshswarm.actions.services.change import change
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
 from meshswarm.cli.terminal.options import (
     WAIT_S,
@@ -14,6 +15,7 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.progress import act
 from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
@@ -146,9 +148,9 @@ def ls(
     """
     import asyncio
 
+    from meshswarm.actions.checks.routes import statuses_of
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.entry import overview
-    from meshswarm.cli.entry.deploying import statuses_of
 
     options, chosen = options_of(ctx, output), parse_filters(filters)
 
@@ -168,8 +170,8 @@ def ls(
 
 
 def _show(options: Options, document: dict[str, Any]) -> None:
+    from meshswarm.actions.checks.routes import NOT_ENABLED
     from meshswarm.cli.entry import overview
-    from meshswarm.cli.entry.deploying import NOT_ENABLED
     from meshswarm.cli.terminal.messages import say
     from meshswarm.cli.terminal.output import show, show_document
 
@@ -199,12 +201,14 @@ def renew(
 
     Example: `meshswarm entry renew shop.example.org`
     """
-    from meshswarm.cli.services.carry_out import carry_out
     from meshswarm.entry.rules import host_name
     from meshswarm.store.topics.entry import RenewCertificate
 
     command = RenewCertificate(name=host_name(name))
-    carry_out(options_of(ctx, output), lambda _: command, detach=True, timeout_s=WAIT_S)
+    act(
+        options_of(ctx, output),
+        lambda client, tell: change(client, lambda _: command, wait_s=None, tell=tell),
+    )
 
 
 @app.command("disable")
@@ -216,6 +220,9 @@ def disable(
     Example: `meshswarm entry disable`
     """
     from meshswarm.cli.entry.enabling import removal
-    from meshswarm.cli.services.carry_out import carry_out
 
-    carry_out(options_of(ctx, output), removal, detach=detach, timeout_s=timeout)
+    wait_s = None if detach else timeout
+    act(
+        options_of(ctx, output),
+        lambda client, tell: change(client, removal, wait_s=wait_s, tell=tell),
+    )

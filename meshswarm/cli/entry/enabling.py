@@ -7,12 +7,12 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.checks.routes import left_outside, problems_after
+from meshswarm.actions.registries.deploying import resolved_service
 from meshswarm.actions.registries.pins import pinned, present_digest
-from meshswarm.cli.entry.deploying import left_outside, problems_after
+from meshswarm.actions.waiting.slots import Goal
 from meshswarm.cli.entry.option_values import AUTHORITIES
 from meshswarm.cli.entry.overview import TABLES, closed_port
-from meshswarm.cli.registries.deploying import resolved_service
-from meshswarm.cli.services.wait_state import Goal
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import show
@@ -43,7 +43,7 @@ async def put_entry(
     _check(view, settings)
     _check_for_outage(view, settings)
     resolve = Resolve.ALWAYS if "image" in changes else Resolve.CHANGED
-    spec = await resolved_service(client, service_of(settings), resolve)
+    spec = await resolved_service(client, service_of(settings), resolve, options.on_notice)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
     await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
     commands = [PutService(spec=spec), *_attachments(view)]
@@ -58,7 +58,7 @@ async def put_entry(
     except RolledBack:
         await _restore(client, _present_settings(view), settings)
         raise
-    for problem in await problems_after(client, {ENTRY, *view.service_ids}):
+    for problem in await problems_after(client, {ENTRY, *view.service_ids}, options.on_notice):
         say(f"warning: {problem}")
     nodes = (await client.read(*TABLES)).sorted_nodes()
     closed = {node.name: problem for node in nodes if (problem := closed_port(node, settings))}

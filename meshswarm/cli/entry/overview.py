@@ -6,7 +6,7 @@ from typing import Any
 import typer
 from attrs import asdict
 
-from meshswarm.cli.entry.deploying import left_outside, reported
+from meshswarm.actions.checks.routes import left_outside, reported
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant

@@ -8,8 +8,8 @@ from attrs import frozen
 
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.listing import Filter, parse_filters
-from meshswarm.cli.terminal.messages import now_ms
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.client import Client

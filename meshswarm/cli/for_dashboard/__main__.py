@@ -1,7 +1,7 @@
 """Do one piece of work for the dashboard. `api/dashboard/children.py` is the other side.
 
 Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
-value: `say` for a message of the command, `error` for a refusal, or a result of the work.
+value: `notice` with the level and text of a message, `error` for a refusal, or a result.
 """
 
 import io
@@ -19,6 +19,7 @@ from typing import Any
 
 import typer
 
+from meshswarm.actions.events import Event, Notice, info
 from meshswarm.cli.terminal.options import Options
 from meshswarm.client import LIMITS, Client
 from meshswarm.errors import Invalid, MeshswarmError, to_wire
@@ -34,15 +35,20 @@ def _tell(kind: str, value: object) -> None:
     print(json.dumps([kind, value]), file=_OUT, flush=True)
 
 
+def _send_notice(event: Event) -> None:
+    if isinstance(event, Notice):
+        _tell("notice", [event.level.value, event.text])
+
+
 class _Messages(io.TextIOBase):
-    """Takes the place of standard error."""
+    """Takes the place of standard error, where commands print their progress."""
 
     _line = ""
 
     def write(self, text: str) -> int:
         *lines, self._line = (self._line + text).split("\n")
         for line in lines:
-            _tell("say", line)
+            _send_notice(info(line))
         return len(text)
 
 
@@ -72,7 +78,7 @@ def _limit(order: dict[str, Any]) -> None:
 
 
 def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
-    options = Options(connect=partial(_connect, order))
+    options = Options(connect=partial(_connect, order), on_notice=_send_notice)
     if order["work"] == "command":
         from meshswarm.cli.main import app
 

@@ -4,13 +4,13 @@ import time
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from meshswarm.actions.simulation import question_of, state_and_managers
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.simulate.commands import question_of, state_and_managers
-from meshswarm.cli.terminal.messages import now_ms
 from meshswarm.cli.terminal.options import Options
-from meshswarm.cli.terminal.rows import plain
 from meshswarm.forecast.forecast import Forecast, forecast
 from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.plain import plain
 
 MAX_ROWS = 40
 """The number of slots in a chart, the worst first. The others are counted."""

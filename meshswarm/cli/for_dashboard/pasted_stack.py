@@ -1,33 +1,32 @@
 """`plan` and `deploy` for a Compose file that was pasted into the dashboard."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
+from meshswarm.actions.events import warn
+from meshswarm.actions.stacks.deploy import deploy as deploy_stack
+from meshswarm.actions.stacks.plan import plan as plan_stack
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.stack_plan import PlannedService
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.for_dashboard.forecasts import outcome
-from meshswarm.cli.stacks.deploy import put_stack
-from meshswarm.cli.stacks.plan import plan_and_forecast
-from meshswarm.cli.stacks.project import removed_by
-from meshswarm.cli.stacks.stack_plan import PlannedService
-from meshswarm.cli.terminal.messages import count, say
-from meshswarm.cli.terminal.options import WAIT_S, Options
+from meshswarm.cli.terminal.options import Options
+from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import node_name
-from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.pasted import load_pasted
-from meshswarm.errors import Conflict
 from meshswarm.forecast.serving_chart import slot_rows
-from meshswarm.store.view import Table, View
+from meshswarm.formats.wording import count
+from meshswarm.store.view import View
 
 
 def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the plan: a row for each service of the stack, and the forecast of the change."""
     loaded = _loaded(order)
-    for warning in loaded.warnings:
-        say(f"warning: {warning}")
-    made, foreseen, states = ask(
-        options, lambda client: plan_and_forecast(client, loaded, replace=False)
-    )
+    warn(options.on_notice, loaded.warnings)
+    found = ask(options, lambda client: plan_stack(client, loaded, tell=options.on_notice))
+    made, foreseen, states = found.changes, found.forecast, found.dry_run
     kept = [name for name, effect in states.effects if effect == "unchanged"]
     services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
     changed = {one.name for one in made.services}
@@ -46,19 +45,9 @@ def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]
 
 def deploy(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Deploy the stack and wait until it runs. It may remove only what the user has agreed to."""
-    loaded = _loaded(order)
-
-    async def put(client: Client) -> None:
-        removed = removed_by(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded.spec)
-        if unseen := sorted(set(removed) - set(order["removes"])):
-            raise Conflict(
-                f"this deploy would also remove {', '.join(unseen)}, which the plan did not show",
-                hint="nothing was changed; look at the plan again",
-            )
-        await put_stack(client, options, loaded, detach=False, timeout_s=WAIT_S)
-
+    loaded, choices = _loaded(order), Choices(may_remove=order["removes"])
     yield "stack", loaded.spec.name
-    ask(options, put)
+    act(options, partial(deploy_stack, loaded=loaded, choices=choices))
 
 
 def _loaded(order: dict[str, Any]) -> Loaded:

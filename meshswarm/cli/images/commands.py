@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 
 if TYPE_CHECKING:
@@ -55,9 +56,9 @@ def push(
     """
     from functools import partial
 
+    from meshswarm.actions.images.push import push_from_node, push_image
+    from meshswarm.actions.images.scope import scope_of
     from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.images.push import push_from_node, push_image
-    from meshswarm.cli.images.scope import scope_of
     from meshswarm.errors import Invalid
     from meshswarm.features.builds.agent.client_engine import use_docker_context
     from meshswarm.store.view import Table
@@ -75,7 +76,9 @@ def push(
         if source is not None:
             send = partial(push_from_node, client, view.find_node(source).id)
         for name in names:
-            pushed = await send(name, stack=scope, nodes=wanted, wait_for_all=not detach)
+            pushed = await send(
+                name, stack=scope, nodes=wanted, wait_for_all=not detach, tell=say_notice
+            )
             print(pushed.digest, flush=True)
 
     ask(options_of(ctx), work)
@@ -94,7 +97,7 @@ def ls(
     Example: `meshswarm image ls --filter state=current`
     """
     from meshswarm.cli.images.rows import images
-    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     async def make(_: "Client", view: "View") -> "Listing":
@@ -130,9 +133,9 @@ def rm(
     """
     from attrs import evolve
 
+    from meshswarm.actions.images.scope import scope_of
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.images.rows import removal
-    from meshswarm.cli.images.scope import scope_of
     from meshswarm.store.view import Table
 
     async def work(client: "Client") -> None:

@@ -2,9 +2,9 @@
 
 import re
 
-from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.formats.wording import age
 from meshswarm.model.image import Image, ImageName, familiar, short
 from meshswarm.model.image_messages import megabytes
 from meshswarm.store.lookups.images import pinned_digests, users_of

@@ -14,7 +14,7 @@ from meshswarm.cli.logs.options import (
 )
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import now_ms, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -24,6 +24,7 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -282,7 +283,7 @@ async def _propose(
 async def _run(
     client: "Client", options: Options, job: str, detach: bool, timeout_s: float
 ) -> None:
-    from meshswarm.cli.services.wait_state import Goal
+    from meshswarm.actions.waiting.slots import Goal
     from meshswarm.cli.terminal.progress import wait
     from meshswarm.store.topics.jobs import RunJob
 
@@ -304,7 +305,7 @@ def _stop(
     from meshswarm.cli.contexts.connection import ask
 
     async def work(client: "Client") -> None:
-        from meshswarm.cli.services.wait_state import Goal
+        from meshswarm.actions.waiting.slots import Goal
         from meshswarm.cli.terminal.output import show
         from meshswarm.cli.terminal.progress import wait
         from meshswarm.cli.terminal.rows import effects

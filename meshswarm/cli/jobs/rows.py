@@ -5,10 +5,11 @@ history` has name, number, phase, exit_code, trigger, scheduled, started_at, end
 Both have more keys. No key is ever renamed or removed.
 """
 
-from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant, plain, run_row
+from meshswarm.cli.terminal.rows import instant, run_row
+from meshswarm.formats.wording import age
 from meshswarm.model.job import Job, Run
+from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
 
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.terminal.messages import now_ms
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.cli.logs.stream import LogRequest

@@ -1,6 +1,6 @@
 """Make the rows of `network ls`. Pure. The keys of rows are the JSON contract."""
 
-from meshswarm.cli.networks.overlay_status import Overlay, Transport, users_by_network
+from meshswarm.actions.checks.overlay_status import Overlay, Transport, users_by_network
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.networks import Users
 from meshswarm.store.view import View

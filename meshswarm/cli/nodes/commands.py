@@ -1,5 +1,6 @@
 """`meshswarm node`: run the node of this host, and manage all nodes."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -20,6 +21,7 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.reports.plain import plain
 
 if TYPE_CHECKING:
     from meshswarm.answers import Answer
@@ -179,7 +181,7 @@ def inspect(
     live = [task for task in view.tasks_on(found.id) if task.is_live]
     document = {
         **row,
-        "description": rows.plain(found.description),
+        "description": plain(found.description),
         "incarnation": found.incarnation,
         "running": [dict(rows.task_row(view, task)) for task in live],
     }
@@ -257,11 +259,15 @@ def _set(
     timeout_s: float,
     output: "Format | None",
 ) -> None:
-    from meshswarm.cli.services.carry_out import set_availability
+    from meshswarm.actions.nodes import set_availability
+    from meshswarm.cli.terminal.progress import act
     from meshswarm.model.node import Availability
 
-    options, wanted = options_of(ctx, output), Availability(word)
-    set_availability(options, nodes, wanted, drain_s=drain_s, detach=detach, timeout_s=timeout_s)
+    action = partial(
+        set_availability, names=nodes, availability=Availability(word), drain_s=drain_s
+    )
+    wait_s = None if detach else timeout_s
+    act(options_of(ctx, output), partial(action, wait_s=wait_s), "meshswarm node ls")
 
 
 async def nodes_and_managers(client: "Client") -> "tuple[View, list[Answer]]":

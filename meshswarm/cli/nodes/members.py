@@ -333,8 +333,8 @@ async def _change(
 ) -> list[tuple[str, str]]:
     import asyncio
 
+    from meshswarm.actions.waiting.wait import TABLES
     from meshswarm.cli.terminal.messages import say
-    from meshswarm.cli.terminal.progress import TABLES
     from meshswarm.errors import MeshswarmError, WaitTimedOut
     from meshswarm.store.view import Table
 
@@ -375,7 +375,7 @@ async def _change(
 
 def _tell_kept(view: "View", leaving: Sequence[str]) -> None:
     """Warn of each task whose volumes keep one of these nodes from leaving."""
-    from meshswarm.cli.services.wait_state import slot_name
+    from meshswarm.actions.waiting.slots import slot_name
     from meshswarm.cli.terminal.messages import say
     from meshswarm.control.volumes.host_volumes import held_by
 

@@ -5,7 +5,8 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from meshswarm.cli.contexts.files import config_home, state_home
+from meshswarm.actions.user_folders import state_home
+from meshswarm.cli.contexts.files import config_home
 from meshswarm.errors import NotFound
 
 SYSTEM_FOLDER = Path("/etc/meshswarm")

@@ -51,11 +51,13 @@ def rebalance(
 async def _rebalance(
     client: "Client", options: "Options", *, only_plan: bool, detach: bool, timeout_s: float
 ) -> None:
-    from meshswarm.cli.services.wait_state import Goal
-    from meshswarm.cli.terminal.messages import now_ms, say
+    from meshswarm.actions.waiting.slots import Goal
+    from meshswarm.actions.waiting.wait import TABLES
+    from meshswarm.cli.terminal.messages import say
     from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.progress import TABLES, wait
+    from meshswarm.cli.terminal.progress import wait
     from meshswarm.control.scheduling.rebalance import plan
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.commands import MoveTasks
 
     view = await client.read(*TABLES)

@@ -173,10 +173,10 @@ def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: 
 def _show(options: Options, name: str | None) -> None:
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.pools import rows
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import show
     from meshswarm.errors import NotFound
     from meshswarm.features.pools.decide.steps import TABLES
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.lookups.names import meant
     from meshswarm.store.view import Table
 

@@ -3,7 +3,6 @@
 import shlex
 from typing import Any
 
-from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.options import Format, Options
 from meshswarm.cli.terminal.output import WHOLE, Column, Listing, Row, cell, show, terminal_width
 from meshswarm.cli.terminal.tables import hanging
@@ -11,7 +10,7 @@ from meshswarm.features.pools.decide.down_hosts import down_in_pool
 from meshswarm.features.pools.decide.draft import Draft
 from meshswarm.features.pools.decide.provider_answers import named, tell_unknown
 from meshswarm.features.pools.decide.steps import decide_pool
-from meshswarm.formats.wording import size, span
+from meshswarm.formats.wording import age, size, span
 from meshswarm.model.node_pool import NodePool, PoolNode, PoolPhase
 from meshswarm.reports.wording import instant
 from meshswarm.store.view import View

@@ -124,7 +124,7 @@ def ls(
     Example: `meshswarm registry ls`
     """
     from meshswarm.cli.registries.rows import logins
-    from meshswarm.cli.terminal.messages import now_ms
+    from meshswarm.pacing.wall_clock import now_ms
     from meshswarm.store.view import Table
 
     async def make(_: "Client", view: "View") -> "Listing":

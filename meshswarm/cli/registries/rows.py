@@ -1,8 +1,8 @@
 """Make the rows of `registry ls`. Pure. The keys of rows are the JSON contract."""
 
-from meshswarm.cli.terminal.messages import age
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
+from meshswarm.formats.wording import age
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.store.view import View
 

@@ -1,9 +1,11 @@
 """`meshswarm service`: list, change, scale and remove services, and show their logs."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.actions.services import verbs
 from meshswarm.cli.autoscale.command import autoscale
 from meshswarm.cli.events import commands as events
 from meshswarm.cli.logs.options import (
@@ -21,14 +23,12 @@ from meshswarm.cli.terminal.complete import complete_service, complete_task
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.pair_arguments import split_count
+from meshswarm.cli.terminal.progress import act
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
     from meshswarm.model.task import Task
-    from meshswarm.store.commands import Command
     from meshswarm.store.view import View
 
 app = typer.Typer(no_args_is_help=True, help="List, update, scale and remove services.")
@@ -83,10 +83,10 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
 
     Example: `meshswarm service inspect shop_web -o json`
     """
+    from meshswarm.actions.waiting.wait import TABLES
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.terminal import rows
     from meshswarm.cli.terminal.output import show_document
-    from meshswarm.cli.terminal.progress import TABLES
 
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES))
@@ -150,18 +150,8 @@ def scale(
     Example: `meshswarm service scale shop_web=5 shop_api=2`
     """
     wanted = [split_count(text, "SERVICE=N", "SERVICE=N") for text in counts]
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.cli.services.wait_state import Goal
-
-    commands = [_scale(name, replicas) for name, replicas in wanted]
-    goal = Goal(any_revision=True)
-    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout, goal=goal)
-
-
-def _scale(name: str, replicas: int) -> "Callable[[View], Command]":
-    from meshswarm.store.commands import ScaleService
-
-    return lambda view: ScaleService(service_id=view.find_service(name).id, replicas=replicas)
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.scale, counts=wanted, wait_s=wait_s))
 
 
 for command in (
@@ -187,13 +177,5 @@ def rm(
 
     Example: `meshswarm service rm shop_web`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-
-    commands = [_remove(name) for name in services]
-    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout)
-
-
-def _remove(name: str) -> "Callable[[View], Command]":
-    from meshswarm.store.commands import RemoveService
-
-    return lambda view: RemoveService(service_id=view.find_service(name).id)
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.remove, names=services, wait_s=wait_s))

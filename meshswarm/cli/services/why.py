@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Any, cast
 import typer
 
 from meshswarm.cli.terminal.arguments import ServiceOrJob
-from meshswarm.cli.terminal.messages import age, now_ms
+from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
+from meshswarm.formats.wording import age
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -44,9 +46,9 @@ def why(
     """
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.terminal.output import show_document
-    from meshswarm.cli.terminal.rows import plain
     from meshswarm.control.explain.why import why as explain
     from meshswarm.control.explain.why_job import why_job
+    from meshswarm.reports.plain import plain
 
     options = options_of(ctx, output, stale=stale)
     moment, is_read = now_ms(), options.format in (Format.TABLE, Format.WIDE)
@@ -81,9 +83,9 @@ def why(
 
 def traffic_document(view: "View", service: "Service") -> dict[str, Any]:
     """Return where the service's traffic goes, in sentences and for each task."""
-    from meshswarm.cli.networks.network_warnings import service_warnings
-    from meshswarm.cli.terminal.rows import plain
+    from meshswarm.actions.checks.network_warnings import service_warnings
     from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
+    from meshswarm.reports.plain import plain
 
     return {
         "traffic": [*traffic_sentences(view, service), *service_warnings(view, service)[:MAX_TOLD]],
@@ -93,14 +95,16 @@ def traffic_document(view: "View", service: "Service") -> dict[str, Any]:
 
 async def _crashes(client: "Client", report: "WhyReport") -> "LastLines":
     """Return, for the first few slots, the last lines of the task that failed last."""
-    from meshswarm.cli.services.crash_output import last_lines
+    from meshswarm.actions.waiting.crash_output import last_lines
     from meshswarm.model.task import TaskState
 
     found: LastLines = {}
     for slot in report.slots:
         if slot.exits and slot.exits[0].state is TaskState.FAILED and len(found) < MAX_READ:
             name, end = _name(report, slot), slot.exits[0]
-            found[end.task_id] = await last_lines(client, end.task_id, name, end.message)
+            found[end.task_id] = await last_lines(
+                client, end.task_id, name, end.message, say_notice
+            )
     return found
 
 
@@ -128,7 +132,7 @@ def _history(slot: "SlotReport", moment_ms: int, written: "LastLines") -> Iterat
 
     Consecutive tasks that ended in the same way share a line, which counts them.
     """
-    alike = groupby(slot.exits, key=lambda end: (end.state, end.exit_code, end.message))
+    alike = groupby(slot.exits, key=lambda end: (end.state, end.exit_code, end.message, say_notice))
     for number, (_, group) in enumerate(alike):
         ends = list(group)
         times = len(ends) if number else max(len(ends), slot.failures)

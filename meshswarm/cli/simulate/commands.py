@@ -1,25 +1,22 @@
 """`meshswarm simulate`: predict the effect of a failure or change, in a model of the cluster."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from attrs import evolve
 
+from meshswarm.actions.simulation import question_of, state_and_managers
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.pair_arguments import split_count
 
 if TYPE_CHECKING:
-    from meshswarm.answers import Answer
     from meshswarm.client import Client
-    from meshswarm.compose.load import Loaded
-    from meshswarm.control.nodes.liveness import LivenessPolicy
-    from meshswarm.forecast.forecast import Managers, Question
+    from meshswarm.forecast.forecast import Question
     from meshswarm.forecast.imported_cluster import Assumptions
     from meshswarm.forecast.load_forecast import Load, LoadChange
-    from meshswarm.store.commands import Command
     from meshswarm.store.view import View
 
 Nodes = list[str] | None
@@ -115,9 +112,9 @@ def simulate(
 
     Example: `meshswarm simulate --kill n2 --for 10m`
     """
+    from meshswarm.actions.stacks.project import load_stack
     from meshswarm.cli.autoscale.load_file import load_changes
     from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.stacks.deploy import load_stack
     from meshswarm.forecast.pool_forecast import assumed_providers
 
     options = options_of(ctx, output)
@@ -126,20 +123,23 @@ def simulate(
             "use --kill NODE for the first node that is lost", param_hint="NODE"
         )
     if not (kill or drain or scale or deploy or load):
-        what = (
-            "say what happens: --kill NODE, --drain NODE, --scale SERVICE=N, --load FILE|xN "
-            "or --deploy FILE"
-        )
-        raise typer.BadParameter(what, param_hint="simulate")
+        events = "--kill NODE, --drain NODE, --scale SERVICE=N, --load FILE|xN or --deploy FILE"
+        raise typer.BadParameter(f"say what happens: {events}", param_hint="simulate")
     span_ms, assumed = _ms(span, "--for", least=1), _assumed(start, healthy)
     node_ms = None if node_start is None else _ms(node_start, "--node-start")
     scales = [split_count(text, "SERVICE=N", "--scale") for text in scale or ()]
-    stack = load_stack(deploy, name) if deploy else None
+    stack = load_stack(deploy, name, options.on_notice) if deploy else None
     changes = load_changes(load) if load else ()
     view, answers = ask(options, state_and_managers)
     killed = [*(kill or ()), *(more or ())]
     question = question_of(
-        view, answers, kill=killed, drain=drain or (), stack=stack, scales=scales
+        view,
+        answers,
+        kill=killed,
+        drain=drain or (),
+        stack=stack,
+        scales=scales,
+        tell=options.on_notice,
     )
     if changes:
         question = evolve(question, load=_load(options, view, question, changes))
@@ -189,42 +189,12 @@ async def _sees_pools(client: "Client") -> bool:
     return True
 
 
-def question_of(
-    view: "View",
-    answers: "Sequence[Answer]",
-    *,
-    kill: Sequence[str] = (),
-    drain: Sequence[str] = (),
-    stack: "Loaded | None" = None,
-    scales: Sequence[tuple[str, int]] = (),
-) -> "Question":
-    """Return the question for these events, with the default span and assumptions."""
-    from meshswarm.forecast.forecast import Question
-
-    return Question(
-        commands=_commands(view, stack, scales, drain),
-        killed=tuple(dict.fromkeys(view.find_node(one).id for one in kill)),
-        managers=_managers(view, answers),
-        policy=_policy(answers),
-    )
-
-
-async def state_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
-    """Return the whole state, and the status of each manager, read at the same time."""
-    import asyncio
-
-    async with asyncio.TaskGroup() as group:
-        view = group.create_task(client.read(), name="read everything")
-        answers = group.create_task(client.statuses(), name="ask managers")
-    return view.result(), answers.result()
-
-
 def _show(options: Options, view: "View", question: "Question") -> None:
     from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.simulate import output as simulate_output
-    from meshswarm.cli.terminal.messages import now_ms
     from meshswarm.cli.terminal.output import WHOLE, show, show_document, terminal_width
     from meshswarm.forecast.forecast import forecast
+    from meshswarm.pacing.wall_clock import now_ms
 
     found = forecast(view, question, now_ms())
     lacks_room = any(down.refusals for one in found.services for down in one.down)
@@ -248,91 +218,6 @@ def _show(options: Options, view: "View", question: "Question") -> None:
                 show(options, simulate_output.pools(found))
             for line in simulate_output.what_stays_down(found):
                 print(simulate_output.folded(line, width))
-
-
-# --- the question -------------------------------------------------------------------------------
-
-
-def _commands(
-    view: "View", stack: "Loaded | None", scales: Sequence[tuple[str, int]], drain: Sequence[str]
-) -> "tuple[Command, ...]":
-    """Return the commands for the options, in the order of the options."""
-    from meshswarm.actions.registries.pins import with_known_digests
-    from meshswarm.cli.stacks.changes import with_kept_replicas
-    from meshswarm.model.node import Availability
-    from meshswarm.store.commands import PutStack, ScaleService, UpdateNode
-
-    return (
-        *(
-            []
-            if stack is None
-            else [
-                *_files(view, stack),
-                PutStack(spec=with_known_digests(view, with_kept_replicas(view, stack))),
-            ]
-        ),
-        *(
-            ScaleService(service_id=view.find_service(service).id, replicas=replicas)
-            for service, replicas in scales
-        ),
-        *(
-            UpdateNode(node_id=view.find_node(node).id, availability=Availability.DRAIN)
-            for node in drain
-        ),
-    )
-
-
-def _files(view: "View", stack: "Loaded") -> "list[Command]":
-    """Return the commands that store the files of the stack.
-
-    Nothing is encrypted for a simulation.
-    """
-    import hashlib
-
-    from meshswarm.model.file import FileKind
-    from meshswarm.store.commands import PutConfig, PutSecret, PutSecretsKey
-
-    found: list[Command] = []
-    key_id = next(iter(view.secrets_keys), "simulated")
-    if not view.secrets_keys and stack.spec.secrets:
-        found.append(PutSecretsKey(key_id=key_id, sealed_for={}))
-    for file in stack.files:
-        if file.kind is FileKind.CONFIG:
-            found.append(PutConfig(name=file.name, data=file.data))
-        elif file.name not in view.secrets:  # only managers can tell whether a present one differs
-            digest = hashlib.blake2b(file.name.encode(), digest_size=16).digest()
-            found.append(PutSecret(name=file.name, sealed=b"", digest=digest, key_id=key_id))
-    return found
-
-
-def _managers(view: "View", answers: "Sequence[Answer]") -> "Managers":
-    """Return the voters by the roles of nodes, and the leader that the managers report."""
-    from meshswarm.cli.cluster.status_tables import leader_of
-    from meshswarm.forecast.forecast import Managers
-    from meshswarm.model.node import NodeRole
-
-    leader = leader_of(answers)
-    statuses = [answer.status for answer in answers if answer.status]
-    timeouts = [status.election_timeout_ms for status in statuses]
-    return Managers(
-        voters=frozenset(n.id for n in view.nodes.values() if n.role is NodeRole.MANAGER),
-        leader=leader.id if leader else next((status.leader_id for status in statuses), None),
-        election_ms=2 * max(timeouts, default=1_000),
-    )
-
-
-def _policy(answers: "Sequence[Answer]") -> "LivenessPolicy":
-    """Return the leader's settings for silent nodes, or any manager's if there is no leader."""
-    from attrs import fields
-
-    from meshswarm.cli.cluster.status_tables import leader_of
-    from meshswarm.control.nodes.liveness import LivenessPolicy
-
-    statuses = [answer.status for answer in answers if answer.status]
-    first = leader_of(answers) or next(iter(statuses), None)
-    known = {field.name for field in fields(LivenessPolicy)}
-    settings = first.liveness if first else {}
-    return LivenessPolicy(**{name: value for name, value in settings.items() if name in known})
 
 
 def _assumed(start: str, healthy: str | None) -> "Assumptions":

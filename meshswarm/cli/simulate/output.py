@@ -9,14 +9,13 @@ from itertools import groupby
 
 from attrs import evolve
 
-from meshswarm.cli.terminal.messages import count
 from meshswarm.cli.terminal.output import WHOLE, Column, Listing
-from meshswarm.cli.terminal.rows import plain
 from meshswarm.cli.terminal.tables import hanging, wrapped
 from meshswarm.forecast.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.forecast.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.forecast.pool_forecast import AssumedProvider
-from meshswarm.formats.wording import span
+from meshswarm.formats.wording import count, span
+from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
 
 MAX_ALIKE = 4

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from meshswarm.actions.services import verbs
 from meshswarm.cli.logs.options import (
     LogFollow,
     LogSince,
@@ -18,12 +19,12 @@ from meshswarm.cli.terminal.arguments import Stack, Stacks
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+from meshswarm.cli.terminal.progress import act
 
 if TYPE_CHECKING:
     from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
     from meshswarm.model.task import Task
-    from meshswarm.store.commands import Command
     from meshswarm.store.view import View
 
 app = typer.Typer(
@@ -128,15 +129,7 @@ def rm(
 
     Example: `meshswarm stack rm shop`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-
-    commands = [partial(_remove, name) for name in stacks]
-    carry_out(options_of(ctx, output), *commands, detach=detach, timeout_s=timeout)
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.remove_stacks, stacks=stacks, wait_s=wait_s))
     for name in stacks:
         say(f"stack {name} removed")
-
-
-def _remove(name: str, _: "View") -> "Command":
-    from meshswarm.store.commands import RemoveStack
-
-    return RemoveStack(name=name)

@@ -4,7 +4,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles, find_project, read
+from meshswarm.actions.stacks.project import find_project, read
+from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 

@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.terminal.messages import count, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.wording import count
 
 app = typer.Typer(no_args_is_help=True, help="Write Compose files for what another system runs.")
 

@@ -8,10 +8,10 @@ import typer
 from attrs import frozen
 
 from meshswarm.cli.terminal.complete import complete_task
-from meshswarm.cli.terminal.messages import count as counted
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.errors import Invalid
+from meshswarm.formats.wording import count as counted
 
 if TYPE_CHECKING:
     from meshswarm.calls.remote_pipe import RemotePipe

@@ -5,11 +5,10 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from meshswarm.calls.remote_pipe import RemotePipe
-from meshswarm.cli.contexts.connection import first_of
 from meshswarm.cli.tasks.task_selector import label
 from meshswarm.cli.terminal.messages import say
 from meshswarm.client import Client
-from meshswarm.errors import Unavailable
+from meshswarm.errors import Unavailable, first_of
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.task import Task

@@ -6,8 +6,8 @@ import typer
 
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
-from meshswarm.cli.terminal.messages import now_ms
 from meshswarm.cli.terminal.options import Options, Output, Stale, options_of
+from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -2,10 +2,9 @@
 
 import io
 import sys
-import time
-from collections.abc import Sequence
 from typing import TextIO
 
+from meshswarm.actions.events import Event, Notice
 from meshswarm.errors import MeshswarmError
 
 
@@ -29,6 +28,12 @@ def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
+def say_notice(event: Event) -> None:
+    """Print the event if it is a notice, such as a warning."""
+    if isinstance(event, Notice):
+        say(str(event))
+
+
 def say_error(error: MeshswarmError) -> None:
     """Print the error, its details, its place, and the command that helps."""
     say(f"error: {error.message}")
@@ -38,32 +43,3 @@ def say_error(error: MeshswarmError) -> None:
         say(f"   at: {error.where}")
     if error.hint:
         say(f" hint: {error.hint}")
-
-
-def seconds(duration_s: float) -> str:
-    """Return a duration for a sentence: `0.82 s`, `12.3 s`."""
-    return f"{duration_s:.2f} s" if duration_s < 10 else f"{duration_s:.1f} s"
-
-
-def now_ms() -> int:
-    """Return the time of this host's wall clock."""
-    return time.time_ns() // 1_000_000
-
-
-def age(since_ms: int, now_ms: int) -> str:
-    """Return the time since then in its largest unit: `12s`, `5m`, `3h`, `2d`."""
-    passed_s = max(0, now_ms - since_ms) // 1000
-    for unit_s, unit in ((86_400, "d"), (3_600, "h"), (60, "m")):
-        if passed_s >= unit_s:
-            return f"{passed_s // unit_s}{unit}"
-    return f"{passed_s}s"
-
-
-def count(number: int, noun: str) -> str:
-    """Return the number with its noun: `1 node`, `2 nodes`."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
-def listed(names: Sequence[str]) -> str:
-    """Return `n1`, or `n1, n2 and n3`; an empty text without names."""
-    return " and ".join(part for part in (", ".join(names[:-1]), *names[-1:]) if part)

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import evolve, frozen
 
+from meshswarm.actions.events import Tell
+from meshswarm.cli.terminal.messages import say_notice
+
 if TYPE_CHECKING:
     from meshswarm.client import Client
 
@@ -42,6 +45,8 @@ class Options:
     color: When = When.AUTO
     stale: bool = False
     """Whether to show what one manager knows, which may be old."""
+    on_notice: Tell = say_notice
+    """Takes the warnings and other notices of actions. The dashboard has them sent as values."""
 
 
 Output = Annotated[

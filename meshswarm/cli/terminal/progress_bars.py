@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from meshswarm.cli.services.wait_state import SlotProgress
+from meshswarm.actions.waiting.slots import SlotProgress
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -7,12 +7,9 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 """
 
 from collections.abc import Sequence
-from enum import Enum
 
-import attrs
-
+from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.cli.cluster.voting_notes import Votes
-from meshswarm.cli.networks.overlay_status import Overlay
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
 from meshswarm.control.services.replica_counts import replicas_of
@@ -24,6 +21,7 @@ from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
+from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant as instant
 from meshswarm.reports.wording import is_restarting as is_restarting
 from meshswarm.reports.wording import node_name as node_name
@@ -344,24 +342,6 @@ def effects(done: Sequence[tuple[str, str]]) -> Listing:
 
 
 # --- plain values ---------------------------------------------------------------------------------
-
-
-def plain(value: object) -> object:
-    """Return a frozen value as JSON has it: attributes by their names, and states as words."""
-    match value:
-        case DesiredState() | TaskState():
-            return value.label
-        case Enum():
-            return value.value
-        case tuple() | list():
-            return [plain(item) for item in value]
-        case dict():
-            return {str(key): plain(item) for key, item in value.items()}
-        case _ if attrs.has(type(value)):
-            names = [field.name for field in attrs.fields(type(value))]  # type: ignore[arg-type]
-            return {name: plain(getattr(value, name)) for name in names}
-        case _:
-            return value
 
 
 def _int(value: object) -> int:

@@ -12,7 +12,7 @@ import typer
 from attrs import evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.volume_backups.kept import ANSWER_S, keepers, streamed
 from meshswarm.cli.volume_backups.saving import TABLES, progress
@@ -21,6 +21,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.features.volume_backups.file import PIECE_BYTES, Note, Unpacker
 from meshswarm.formats import codec
+from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model import volume_backup as backups

@@ -6,9 +6,10 @@ import typer
 
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import listed, say
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Detach, Options, Output, Stale, options_of
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
+from meshswarm.formats.wording import listed
 
 if TYPE_CHECKING:
     from meshswarm.cli.terminal.output import Listing
@@ -98,9 +99,10 @@ async def _move(
 ) -> None:
     import secrets
 
-    from meshswarm.cli.services.wait_state import Goal
+    from meshswarm.actions.waiting.slots import Goal
+    from meshswarm.actions.waiting.wait import TABLES
     from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.progress import TABLES, wait
+    from meshswarm.cli.terminal.progress import wait
     from meshswarm.cli.terminal.rows import effects
     from meshswarm.features.volume_transfers.decide import holder_of, plan_move
     from meshswarm.model.volume_transfer import TransferKind

@@ -253,7 +253,7 @@ def test_a_client_learns_about_the_cluster_alone(capsys: Capture) -> None:
 
 
 def test_a_manager_that_has_just_left_is_not_missed(capsys: Capture) -> None:
-    from meshswarm.cli.contexts.files import state_home
+    from meshswarm.actions.user_folders import state_home
 
     known = state_home() / "managers" / "cluster"
     known.parent.mkdir(parents=True)

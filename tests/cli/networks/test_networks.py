@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
-from meshswarm.cli.networks.overlay_status import Overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire

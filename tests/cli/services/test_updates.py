@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.waiting.endings import ending
+from meshswarm.actions.waiting.slots import Goal, is_reached, progress
 from meshswarm.cli.main import main
-from meshswarm.cli.services.wait_endings import ending
-from meshswarm.cli.services.wait_state import Goal, is_reached, progress
 from meshswarm.errors import Conflict, MeshswarmError, RolledBack
 from meshswarm.model.node import NodeState
 from meshswarm.model.placement import Placement

@@ -22,7 +22,7 @@ def run(capsys, monkeypatch):
     """Run a command against a world, at the world's time."""
 
     def run(world, line, client=FakeClient):
-        monkeypatch.setattr("meshswarm.cli.terminal.messages.now_ms", lambda: world.now_ms)
+        monkeypatch.setattr("meshswarm.pacing.wall_clock.now_ms", lambda: world.now_ms)
         fake = client(world.view)
         assert 0 == main(line.split(), fake.connect)
         assert [] == fake.proposed

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.waiting import wait as waits
+from meshswarm.actions.waiting.slots import Goal, SlotProgress, is_reached, progress
 from meshswarm.cli.main import main
-from meshswarm.cli.services.wait_state import Goal, SlotProgress, is_reached, progress
-from meshswarm.cli.terminal import progress as waits
 from meshswarm.cli.terminal.options import seconds_of
 from meshswarm.errors import Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId, TaskId

@@ -9,8 +9,9 @@ from attrs import evolve
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from meshswarm.actions.stacks import plan as planning
+from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.cli.main import main
-from meshswarm.cli.stacks.plan import planned_stack
 from meshswarm.compose.load import load
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.commands import PutStack
@@ -179,7 +180,7 @@ def test_what_is_planned_is_what_a_deploy_does(before, after):
     client = FakeClient(
         settled(then(cluster_of("n1", "n2", "n3"), PutStack(spec=loaded(before).spec)))
     )
-    planned = asyncio.run(planned_stack(client, loaded(after), replace=True))
+    planned = asyncio.run(planning.plan(client, loaded(after), Choices(replace=True))).changes
     was = places(client.view)
     now = places(settled(then(client.view, PutStack(spec=loaded(after).spec))))
 

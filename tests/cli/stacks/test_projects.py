@@ -201,10 +201,7 @@ def test_an_interrupted_deploy_says_whether_it_goes_on(
     async def interrupted(*_):
         raise KeyboardInterrupt
 
-    module = (
-        "meshswarm.cli.stacks.deploy" if step == "put_files" else "meshswarm.cli.terminal.progress"
-    )
-    monkeypatch.setattr(f"{module}.{step}", interrupted)
+    monkeypatch.setattr(f"meshswarm.actions.stacks.deploy.{step}", interrupted)
     (folder / "compose.yaml").write_text(WEB)
     assert main(["deploy"], client.connect) == 130
     assert f"interrupted: {said}" in capsys.readouterr().err

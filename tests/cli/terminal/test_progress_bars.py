@@ -5,7 +5,7 @@ import io
 from attrs import evolve
 from rich.console import Console
 
-from meshswarm.cli.services.wait_state import SlotProgress
+from meshswarm.actions.waiting.slots import SlotProgress
 from meshswarm.cli.terminal.progress_bars import Lines, drawn, services_of
 
 

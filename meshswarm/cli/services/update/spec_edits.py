@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import typer
 from attrs import evolve
 
-from meshswarm.cli.networks.network_specs import as_known, fitted, upgrade_notes
+from meshswarm.actions.services.verbs import Edit as Edit
 from meshswarm.cli.terminal.pair_arguments import split_pair
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.convert import ports
@@ -16,10 +16,7 @@ from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import HealthCheck, Mode, RuntimeKind, ServiceSpec
-from meshswarm.store.commands import Command, PutService, RestartService
-from meshswarm.store.view import View
 
-Edit = Callable[[ServiceSpec], ServiceSpec]
 E = TypeVar("E", bound=Enum)
 T = TypeVar("T")
 
@@ -27,35 +24,9 @@ LEAST_BYTES = 6 << 20
 """The least memory that an engine gives a container. A smaller number probably lacks its unit."""
 
 
-def put(
-    name: str, edits: Sequence[Edit], note: Callable[[str], None] | None = None
-) -> Callable[[View], Command]:
-    """Return the command that makes these edits.
-
-    The cluster refuses the command if somebody else changes the service meanwhile. `note` is told
-    if the cluster cannot apply an edit yet.
-    """
-
-    def make(view: View) -> Command:
-        service = view.find_service(name)
-        spec = as_known(view, service.spec, _edited(service.spec, edits))
-        if note is not None:
-            for text in upgrade_notes(view, [spec]):
-                note(f"note: {text}")
-        return PutService(spec=fitted(view, spec), version=service.version)
-
-    return make
-
-
-def forced(name: str, edits: Sequence[Edit]) -> Callable[[View], Command | None]:
-    """Return the command that replaces the service's tasks, or None if the edits do that anyway."""
-
-    def make(view: View) -> Command | None:
-        service = view.find_service(name)
-        spec = _edited(service.spec, edits)
-        return RestartService(service_id=service.id) if spec.task == service.spec.task else None
-
-    return make
+def joined(edits: Sequence[Edit]) -> Edit:
+    """Return one edit that makes all these, and checks their result."""
+    return lambda spec: _edited(spec, edits)
 
 
 def _edited(spec: ServiceSpec, edits: Sequence[Edit]) -> ServiceSpec:

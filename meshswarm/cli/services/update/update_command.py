@@ -1,22 +1,22 @@
 """`meshswarm service update|rollback|pause|resume|restart`: change a service step by step."""
 
 import inspect
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from meshswarm.actions.registries.deploying import ImageUpdate
+from meshswarm.actions.services import verbs
 from meshswarm.cli.registries.options import Pull, ResolveImage, WithRegistryAuth
-from meshswarm.cli.services.update import flags
+from meshswarm.cli.services.update import flags, spec_edits
 from meshswarm.cli.terminal.arguments import Service, Services
-from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.terminal.progress import act
 from meshswarm.model.resolve import Resolve
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from meshswarm.store.commands import Command
-    from meshswarm.store.view import View
 
 
 def update(
@@ -41,24 +41,15 @@ def update(
 
     Example: `meshswarm service update shop_web --image shop:2 --env-add MODE=fast`
     """
-    from meshswarm.cli.registries.deploying import ImageUpdate
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.cli.services.update import spec_edits
-    from meshswarm.cli.services.wait_state import Goal
-
-    changes = flags.edits(given)
+    edit = spec_edits.joined(flags.edits(given))
     if pull and resolve is not Resolve.ALWAYS:
         raise typer.BadParameter(f"give either --pull or --resolve-image {resolve.value}")
     has_image = given["image"] is not None
     image = ImageUpdate(has_image=has_image, pull=pull, resolve=resolve, with_logins=with_logins)
-    carry_out(
+    wait_s = None if detach else timeout
+    act(
         options_of(ctx, output),
-        spec_edits.put(service, changes, say),
-        *([spec_edits.forced(service, changes)] if force else []),
-        detach=detach,
-        timeout_s=timeout,
-        goal=Goal(is_step=True, is_restart=force),
-        amend=image.apply,
+        partial(verbs.update, name=service, edit=edit, force=force, image=image, wait_s=wait_s),
     )
 
 
@@ -100,17 +91,8 @@ def rollback(
 
     Example: `meshswarm service rollback shop_web --to 3`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.store.commands import RollBackService
-
-    def make(view: "View") -> "Command":
-        found = view.find_service(service)
-        last, number = view.rollouts.get(found.id), to
-        if number is None and last is not None and not last.phase.goes_back:
-            number = last.stable_revision if last.stable_revision != found.revision else None
-        return RollBackService(service_id=found.id, revision=number)
-
-    carry_out(options_of(ctx, output), make, detach=detach, timeout_s=timeout)
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.rollback, name=service, to=to, wait_s=wait_s))
 
 
 def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:
@@ -120,13 +102,7 @@ def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:
 
     Example: `meshswarm service pause shop_web`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.store.commands import PauseRollout
-
-    def make(view: "View") -> "Command":
-        return PauseRollout(service_id=view.find_service(service).id)
-
-    carry_out(options_of(ctx, output), make, detach=True, timeout_s=0)
+    act(options_of(ctx, output), partial(verbs.pause, name=service))
 
 
 def resume(
@@ -150,19 +126,8 @@ def resume(
 
     Example: `meshswarm service resume shop_web --step`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.cli.services.wait_state import Goal
-    from meshswarm.store.commands import ResumeRollout
-
-    def make(view: "View") -> "Command":
-        found = view.find_service(service)
-        last = view.rollouts.get(found.id)
-        goes_back = last is not None and last.phase.goes_back
-        policy = found.spec.rollback if goes_back else found.spec.update
-        return ResumeRollout(service_id=found.id, step=policy.step if step is None else step)
-
-    goal = Goal(is_step=step is not False)
-    carry_out(options_of(ctx, output), make, detach=detach, timeout_s=timeout, goal=goal)
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.resume, name=service, step=step, wait_s=wait_s))
 
 
 def restart(
@@ -178,17 +143,5 @@ def restart(
 
     Example: `meshswarm service restart shop_web`
     """
-    from meshswarm.cli.services.carry_out import carry_out
-    from meshswarm.cli.services.wait_state import Goal
-    from meshswarm.store.commands import RestartService
-
-    def making(name: str) -> "Callable[[View], Command]":
-        return lambda view: RestartService(service_id=view.find_service(name).id)
-
-    carry_out(
-        options_of(ctx, output),
-        *(making(name) for name in services),
-        detach=detach,
-        timeout_s=timeout,
-        goal=Goal(is_step=True, is_restart=True),
-    )
+    wait_s = None if detach else timeout
+    act(options_of(ctx, output), partial(verbs.restart, names=services, wait_s=wait_s))

@@ -1,0 +1,1 @@
+"""Build the images of a stack, on this host or on a node."""

@@ -1,0 +1,113 @@
+"""Read a build's Dockerfile, and pack its context as a tar archive."""
+
+import io
+import os
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO
+
+from meshswarm.actions.builds.dockerignore import Ignored
+from meshswarm.actions.stacks.project import read
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.errors import Invalid
+
+ADDED_DOCKERFILE = ".meshswarm.Dockerfile"
+"""The name in the archive of a Dockerfile that is not among the files of the context."""
+
+
+def dockerfile_of(build: Build) -> str:
+    """Return the text of the Dockerfile; empty if it is in a remote context.
+
+    :raises Invalid: if the context or the Dockerfile cannot be read.
+    """
+    if build.folder and not os.path.isdir(build.folder):
+        raise Invalid(f"the context {build.folder} is not a folder", where=build.where)
+    if build.inline is not None or not build.folder:
+        return build.inline or ""
+    text = _text(_path_of(build))
+    if text is None:
+        raise Invalid(
+            f"there is no file {_path_of(build)}",
+            where=build.where,
+            hint="write it, or name another file of the context under `dockerfile`",
+        )
+    return text
+
+
+def pack(build: Build, text: str, into: IO[bytes], most_bytes: int | None = None) -> str:
+    """Write the archive with the Dockerfile `text`, and return that file's name in the archive.
+
+    :raises Invalid: if a file cannot be read, or the files have more than `most_bytes`.
+    """
+    root, name = Path(build.folder).resolve(), ADDED_DOCKERFILE
+    is_a_file = build.inline is None and text == dockerfile_of(build)
+    dockerfile = _path_of(build).resolve() if is_a_file else None
+    try:
+        # BuildKit takes an archive that begins with a PAX header for a Dockerfile.
+        with tarfile.open(fileobj=into, mode="w", format=tarfile.GNU_FORMAT) as archive:
+            archive.add(root, ".", recursive=False, filter=_of_root)
+            for path in _paths(root, "", _ignored(build)):
+                if most_bytes and into.tell() + (root / path).lstat().st_size > most_bytes:
+                    raise Invalid(
+                        f"with {path}, the context has more than {most_bytes >> 20} MiB",
+                        hint=f"list what the build does not need in {root}/.dockerignore",
+                    )
+                archive.add(root / path, path, recursive=False, filter=_of_root)
+                name = path if root / path == dockerfile else name
+            if name == ADDED_DOCKERFILE:
+                data = text.encode(errors="surrogateescape")
+                entry = tarfile.TarInfo(name)
+                entry.size = len(data)
+                archive.addfile(entry, io.BytesIO(data))
+        into.flush()
+    except OSError as error:
+        raise Invalid(
+            f"the context cannot be packed: {error}",
+            hint=f"list what the build does not need in {root}/.dockerignore",
+        ) from error
+    return name
+
+
+def _path_of(build: Build) -> Path:
+    path = Path(build.folder, build.recipe.dockerfile)
+    lower = path.parent / "dockerfile"
+    is_lower = path.name == "Dockerfile" and not os.path.lexists(path) and os.path.lexists(lower)
+    return lower if is_lower else path
+
+
+def _text(path: Path) -> str | None:
+    try:
+        data = read(str(path))
+    except OSError as error:
+        raise Invalid(f"{path} cannot be read: {error.strerror or error}") from error
+    return None if data is None else data.decode("utf-8-sig", errors="surrogateescape")
+
+
+def _ignored(build: Build) -> Ignored:
+    own = [Path(f"{_path_of(build)}.dockerignore")] if build.inline is None else []
+    for path in (*own, Path(build.folder, ".dockerignore")):
+        if (text := _text(path)) is not None:
+            return Ignored(text, str(path))
+    return Ignored("")
+
+
+def _paths(root: Path, prefix: str, ignored: Ignored) -> Iterator[str]:
+    """Yield the paths to send, each folder before its content."""
+    with os.scandir(root / prefix) as found:
+        entries = sorted((prefix + one.name, one.is_dir(follow_symlinks=False)) for one in found)
+    for path, is_folder in entries:
+        if path not in ignored:
+            yield path
+            if is_folder:
+                yield from _paths(root, f"{path}/", ignored)
+        elif is_folder and ignored.may_keep_below(path) and os.access(root / path, os.R_OK):
+            kept = list(_paths(root, f"{path}/", ignored))
+            yield from [path, *kept] if kept else ()
+
+
+def _of_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Give the entry to root, so that the cache does not depend on who deploys."""
+    entry.uid = entry.gid = 0
+    entry.uname = entry.gname = ""
+    return entry

@@ -1,0 +1,120 @@
+"""Build a stack's images, hand them to the cluster, and pin them in the stack's spec."""
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+
+from attrs import evolve
+
+from meshswarm.actions.builds import buildx
+from meshswarm.actions.builds.builders import OnClient, OnNode, platform_of
+from meshswarm.actions.builds.context import dockerfile_of
+from meshswarm.actions.builds.on_node import builder_named
+from meshswarm.actions.builds.order import in_order, platform_for
+from meshswarm.actions.events import Tell, info, note
+from meshswarm.actions.images.scope import scope_of
+from meshswarm.client import Client
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.compose.load import Loaded
+from meshswarm.control.scheduling.filters import holds
+from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.builds.agent.client_engine import ClientEngine
+from meshswarm.formats.wording import listed, seconds
+from meshswarm.ids import NodeId
+from meshswarm.model.image import familiar
+from meshswarm.model.node import Node
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.handlers.images import check_name
+from meshswarm.store.view import View
+
+
+async def build_and_push(
+    client: Client,
+    view: View,
+    loaded: Loaded,
+    wanted: Sequence[Build],
+    node: str | None,
+    tell: Tell,
+) -> Loaded:
+    """Return the stack with the digests of the `wanted` images, built here or on `node`.
+
+    The cluster gets no image before all builds have succeeded.
+    """
+    spec, builds = loaded.spec, in_order(wanted, loaded.builds, dockerfile_of)
+    for build in builds:
+        buildx.check(build, is_on_node=node is not None)
+        _check_names(build)
+    with ExitStack() as resources:
+        builder: OnClient | OnNode
+        if node is None:
+            builder = OnClient(
+                client, spec.name, resources.enter_context(closing(ClientEngine())), tell
+            )
+        else:
+            builder = OnNode(client, spec.name, builder_named(view, node), tell)
+        scope_of(client, view, spec.name)  # refuse now if the client may not push
+        built: dict[str, tuple[str, list[NodeId] | None]] = {}
+        for build in builds:
+            nodes = _nodes_for(view, spec, build.recipe.names)
+            platform = platform_for(build, set(map(platform_of, nodes)), builder.platform)
+            image_id = await _built(builder, build, platform, tell)
+            actual = f"{platform or builder.platform}/"
+            fitting = [one.id for one in nodes if actual.startswith(f"{platform_of(one)}/")]
+            built |= dict.fromkeys(map(familiar, build.recipe.names), (image_id, fitting or None))
+        names = dict.fromkeys(familiar(name) for build in wanted for name in build.recipe.names)
+        digests = {name: (await builder.push(name, *built[name])).digest for name in names}
+    return evolve(loaded, spec=_pinned(spec, digests))
+
+
+def _check_names(build: Build) -> None:
+    for name in build.recipe.names:
+        try:
+            check_name(name)
+        except Invalid as error:
+            hint = "write names such as app:1 under `image` and `tags`"
+            raise Invalid(error.message, where=build.where, hint=hint) from error
+
+
+async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: Tell) -> str:
+    """Build an image while reporting its output, and return its id."""
+    names, began_s = listed(build.recipe.names), time.monotonic()
+    tell(info(f"building {names} on {builder.place}" + (f", for {platform}" if platform else "")))
+    if others := [one for one in build.platforms if one != platform]:
+        tell(note(f"an image of the cluster has one platform; not built for {listed(others)}"))
+    try:
+        chosen = evolve(build, recipe=evolve(build.recipe, platform=platform))
+        image_id = await builder.build(chosen, lambda line: tell(info(f"{build.service} | {line}")))
+    except MeshswarmError as error:
+        raise type(error)(
+            f"the build of {build.service} failed on {builder.place}: {error.message}",
+            where=build.where,
+            details=error.details,
+            hint=error.hint or "nothing was changed in the cluster",
+        ) from error
+    tell(info(f"built {names} in {seconds(time.monotonic() - began_s)}"))
+    return image_id
+
+
+def _nodes_for(view: View, spec: StackSpec, names: Collection[str]) -> list[Node]:
+    """Return the nodes on which the constraints allow a task with one of these images."""
+    images = set(map(familiar, names))
+    services = (*spec.services, *(job.service for job in spec.jobs))
+    tasks = [one.task for one in services if familiar(one.task.image or "") in images]
+    return [
+        node
+        for node in view.nodes.values()
+        if RuntimeKind.DOCKER in node.description.runtimes
+        and any(all(holds(one, node) for one in task.constraints) for task in tasks)
+    ]
+
+
+def _pinned(spec: StackSpec, digests: Mapping[str, str]) -> StackSpec:
+    """Pin the digests, so that another user's push of the same name cannot come between."""
+
+    def pinned(service: ServiceSpec) -> ServiceSpec:
+        digest = digests.get(familiar(service.task.image or ""))
+        return evolve(service, task=service.task.pinned(digest)) if digest else service
+
+    jobs = tuple(evolve(job, service=pinned(job.service)) for job in spec.jobs)
+    return evolve(spec, services=tuple(map(pinned, spec.services)), jobs=jobs)

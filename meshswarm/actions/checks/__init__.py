@@ -1,0 +1,1 @@
+"""Refuse changes that cannot work, and warn of those that may surprise."""

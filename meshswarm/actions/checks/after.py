@@ -1,0 +1,76 @@
+"""Warn of what an accepted change means for volumes, ports, names and settings. Pure."""
+
+from collections.abc import Collection, Iterable, Sequence
+
+from meshswarm.actions.checks.network_warnings import (
+    far_apart,
+    in_one_line,
+    node_warnings,
+    pairs_apart,
+    port_warnings,
+)
+from meshswarm.actions.checks.volume_warnings import volume_warnings
+from meshswarm.actions.events import Tell, warn, warning
+from meshswarm.control.explain.warnings import warnings_of
+from meshswarm.model.service import ServiceSpec
+from meshswarm.store.view import View
+
+MAX_WARNINGS = 3
+"""The number of reported warnings of each kind about networks."""
+
+_SAME_PORT = "pairs of services use the same port"
+
+
+def warn_of_volumes(view: View, specs: Iterable[ServiceSpec], tell: Tell) -> None:
+    """Warn of the volumes of services that get these specs. `view` is from before the change."""
+    warn(tell, volume_warnings(view, specs))
+
+
+def warn_of_running(view: View, names: Collection[str], tell: Tell) -> None:
+    """Warn of each setting of these services that their nodes could not apply."""
+    for service in filter(None, map(view.service_named, sorted(names))):
+        warn(tell, warnings_of(view, service))
+
+
+def warn_of_ports(
+    view: View, specs: Sequence[ServiceSpec], present: Sequence[ServiceSpec] = (), *, tell: Tell
+) -> list[str]:
+    """Warn of these services' ports, unless their `present` specs have the same fault.
+
+    Call this before a wait: a rollout can take a port from a service that runs. Return the
+    warnings.
+    """
+    names = {spec.name for spec in specs if spec.task.ports}
+    if not names:
+        return []
+    known = port_warnings(view, (spec for spec in present if spec.name in names))
+    found = [one for one in port_warnings(view, specs) if one not in known]
+    _warn_of_first(found, _SAME_PORT, tell)
+    return found
+
+
+def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Tell) -> None:
+    """Warn of what keeps traffic from the stack's services, except for the `known` warnings."""
+    specs = [service.spec for service in view.services_of(stack)]
+    of_nodes = [one for one in node_warnings(view, specs) if one not in known]
+    _warn_of_first(of_nodes, "problems of nodes are in `meshswarm node ls`", tell)
+    of_ports = [one for one in port_warnings(view, specs) if one not in known]
+    _warn_of_first(of_ports, _SAME_PORT, tell)
+    found = [one for one in far_apart(view, stack) if one not in known]
+    pairs = [pair for pair in pairs_apart(view, stack) if pair.text in found]
+    if len(pairs) > 1:
+        texts = {pair.text for pair in pairs}
+        found = [in_one_line(stack, pairs), *(one for one in found if one not in texts)]
+    _warn_of_first(found, "services lack their external networks", tell)
+
+
+def traffic_warnings(view: View, stack: str) -> list[str]:
+    """Return all warnings that `warn_of_names` chooses from."""
+    specs = [service.spec for service in view.services_of(stack)]
+    return [*node_warnings(view, specs), *port_warnings(view, specs), *far_apart(view, stack)]
+
+
+def _warn_of_first(found: Sequence[str], others: str, tell: Tell) -> None:
+    warn(tell, found[:MAX_WARNINGS])
+    if len(found) > MAX_WARNINGS:
+        tell(warning(f"{len(found) - MAX_WARNINGS} more {others}"))

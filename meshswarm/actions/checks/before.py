@@ -1,0 +1,62 @@
+"""Check new specs against the cluster before they are proposed. Pure.
+
+Every way to change a stack or a service calls `check_stack` or `check_services`. These checks are
+not part of `store.apply`, because the result of a command in the log may never change.
+"""
+
+from collections.abc import Sequence
+
+from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
+from meshswarm.actions.checks.routes import check_routes, check_routes_of
+from meshswarm.actions.checks.volume_changes import changes_held_volumes, refuse_changed_volumes
+from meshswarm.actions.events import Tell
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    Table.SERVICES,
+    Table.JOBS,
+    Table.RUNS,
+    Table.NODES,
+    Table.HELD_VOLUMES,
+    Table.NETWORKS,
+    Table.HTTP_ENTRIES,
+)
+"""The tables that the checks always need."""
+
+TASK_TABLES = (Table.TASKS, Table.REVISIONS)
+"""The large tables, which the checks need only if `needs_tasks` says so."""
+
+
+def needs_tasks(view: View, stack: StackSpec) -> bool:
+    """Return whether `check_stack` needs a view with `TASK_TABLES`."""
+    return changes_held_volumes(view, stack.services, stack.jobs) or needs_check(view, stack)
+
+
+def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
+    """Check a stack that takes the place of all services and jobs with its name.
+
+    :raises Invalid: if the entry would refuse a route.
+    :raises Conflict: if a volume or a network cannot be as the stack says.
+    """
+    check_routes(view, stack, tell)
+    refuse_changed_volumes(view, stack.services, stack.jobs)
+    if needs_check(view, stack):
+        refuse_stuck(view, stack)
+
+
+def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
+    """Check services that are created or changed while the rest of their stacks stays.
+
+    Raises like `check_stack`, but only for what changes: a service with an old fault can still be
+    scaled or corrected. `view` must have all tables of this module.
+    """
+    for spec in specs:
+        check_routes_of(view, spec, tell)
+        refuse_changed_volumes(view, [spec])
+        present = view.service_named(spec.name)
+        if present is None or present.spec.task.networks != spec.task.networks:
+            part = StackSpec(name=spec.stack or "", services=(spec,))
+            if needs_check(view, part):
+                refuse_stuck(view, part, is_whole=False)

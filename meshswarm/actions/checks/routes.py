@@ -1,0 +1,221 @@
+"""Connect a stack with the entry when it is deployed, and tell its owner what does not work."""
+
+import asyncio
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.events import Tell, info, warn, warning
+from meshswarm.client import Client
+from meshswarm.entry.labels import site_of
+from meshswarm.entry.routing import UNDEFINED, Routed, Source, route, sources_of
+from meshswarm.entry.rules import is_wildcard
+from meshswarm.entry.services import attached, is_own_proxy, labels_of, lacks_network, served_labels
+from meshswarm.entry.traffic import unmeasured
+from meshswarm.errors import Invalid, MeshswarmError
+from meshswarm.features.entry.decide.orders import obstacle_to, wanted_names
+from meshswarm.ids import NodeId, ServiceId
+from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.network.endpoints import Standing, standing_of
+from meshswarm.store.view import Table, View
+
+NOT_ENABLED = "the cluster has no HTTP entry; `meshswarm entry enable` starts it"
+
+VERDICT_S = 30.0
+"""How long a deploy waits for the entries to accept or refuse its labels."""
+
+ASKED_TOGETHER = 16
+
+
+def with_entry(view: View, stack: StackSpec) -> StackSpec:
+    """Return the stack with the entry's network for its services with Traefik labels.
+
+    Without an entry, or with a Traefik of its own, a stack stays as it is.
+    """
+    if ENTRY not in view.service_ids or any(map(is_own_proxy, stack.services)):
+        return stack
+    services = (attached(one) if labels_of(one) else one for one in stack.services)
+    return evolve(stack, services=tuple(services))
+
+
+def left_outside(view: View) -> list[Service]:
+    """Return the services whose labels are for the entry but that lack its network, by age."""
+    own = {one.spec.stack for one in view.services.values() if is_own_proxy(one.spec)}
+    return [
+        one
+        for one in sorted(view.sorted_services(), key=lambda one: one.created_at_ms)
+        if labels_of(one.spec) and lacks_network(one.spec) and one.spec.stack not in own
+    ]
+
+
+def check_routes(view: View, stack: StackSpec, tell: Tell) -> None:
+    """Warn of labels without effect. Raises `Invalid` if the entry would refuse routes."""
+    for spec in stack.services:
+        warn(tell, _of_autoscaling(view, spec))
+    specs = _for_entry(stack.services)
+    if specs and (settings := _entry_for(view, specs, tell)):
+        others = (one for one in view.services.values() if one.spec.stack != stack.name)
+        faults, notes = _findings(settings, _parts_after(others, specs))
+        warn(tell, notes)
+        _refuse(f"stack {stack.name}", faults)
+
+
+def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
+    """Do the same as `check_routes` for what changes in the routes of one service.
+
+    The services of a stack may change one by one, in any order. So a fault that a change of another
+    service in the stack could remove is only a warning.
+    """
+    present = view.service_named(spec.name)
+    old = [present.spec] if present else []
+    known = [why for one in old for why in _of_autoscaling(view, one)]
+    warn(tell, (why for why in _of_autoscaling(view, spec) if why not in known))
+    if not labels_of(spec) or any(_is_routed_alike(one, spec) for one in old):
+        return
+    others = [one for one in view.services.values() if one is not present]
+    foreign = [one for one in others if spec.stack is None or one.spec.stack != spec.stack]
+    siblings = [one.spec for one in view.services_of(spec.stack or "") if one is not present]
+    if spec not in _for_entry([spec, *siblings]):
+        return
+    if (settings := _entry_for(view, [spec], tell)) is None:
+        return
+
+    def new_findings(around: list[Service]) -> tuple[list[str], list[str]]:
+        had, _ = _findings(settings, _parts_after(around, old))
+        faults, notes = _findings(settings, _parts_after(around, [spec]))
+        return [why for why in faults if why not in had], notes
+
+    faults, notes = new_findings(others)
+    lasting = [why for why in new_findings(foreign)[0] if not (spec.stack and UNDEFINED in why)]
+    _refuse(f"service {spec.name}", lasting)
+    warn(tell, (*notes, *faults))
+
+
+def _is_routed_alike(old: ServiceSpec, new: ServiceSpec) -> bool:
+    return (labels_of(old), lacks_network(old)) == (labels_of(new), lacks_network(new))
+
+
+def _of_autoscaling(view: View, spec: ServiceSpec) -> list[str]:
+    return [f"{spec.name}: {why}" for why in unmeasured(spec, has_entry=ENTRY in view.service_ids)]
+
+
+def _for_entry(stack: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+    """Return the services of a stack whose labels are meant for the entry."""
+    if any(map(is_own_proxy, stack)):
+        return [one for one in stack if one.task.networks and served_labels(one)]
+    return [one for one in stack if labels_of(one)]
+
+
+def _entry_for(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> EntrySettings | None:
+    """Return the entry's settings. Without an entry, warn unless another proxy may be meant."""
+    entry = view.http_entries.get(ENTRY)
+    if entry is not None and ENTRY in view.service_ids:
+        return entry.settings
+    has_proxy = any(is_own_proxy(one.spec) for one in view.services.values())
+    if not has_proxy or any(map(served_labels, specs)):
+        tell(warning(f"{specs[0].name} has HTTP routes, but {NOT_ENABLED}"))
+    return None
+
+
+def _parts_after(others: Iterable[Service], specs: Iterable[ServiceSpec]) -> list[Routed]:
+    """Return the routes of the specs. Here they lose every conflict with those of the others."""
+    first = sources_of(others)
+    own = [
+        Source(id=ServiceId(one.name), name=one.name, stack=one.stack, labelled=labelled)
+        for one in specs
+        if (labelled := served_labels(one))
+    ]
+    return route([*first, *own])[len(first) :] if own else []
+
+
+def _findings(settings: EntrySettings, parts: Iterable[Routed]) -> tuple[list[str], list[str]]:
+    """Return why the entry would refuse routes, and which labels would have no effect."""
+    faults: list[str] = []
+    warnings: list[str] = []
+    for part in parts:
+        refused, notes = list(part.problems), list(site_of(part.source.labelled).notes)
+        for name in sorted(wanted_names([part], settings)):
+            if why := obstacle_to(name, settings):
+                is_fault = settings.authority and is_wildcard(name)
+                (refused if is_fault else notes).append(why)
+        faults += (f"{part.source.name}: {why}" for why in refused)
+        warnings += (f"{part.source.name}: {why}" for why in dict.fromkeys(notes))
+    return faults, warnings
+
+
+def _refuse(owner: str, faults: list[str]) -> None:
+    if faults:
+        message = f"the entry refuses routes of {owner}; nothing was changed"
+        raise Invalid(message, details=faults, hint="meshswarm help entry")
+
+
+async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tell) -> None:
+    """Wait until the stack's routes are in force, and report them.
+
+    :raises Invalid: with Traefik's words, if it has refused some.
+    """
+    specs = _for_entry(stack.services)
+    if not specs or ENTRY not in view.service_ids:
+        return
+    if problems := await problems_after(client, {one.name for one in specs}, tell):
+        message = f"stack {stack.name} runs, but not all of its routes work"
+        raise Invalid(message, details=problems, hint="correct the file, and deploy it again")
+    others = (one for one in view.services.values() if one.spec.stack != stack.name)
+    routers = [one for part in _parts_after(others, specs) for one in part.routers]
+    if hosts := sorted({host for router in routers for host in router.rule.hosts}):
+        tell(info(f"the entry routes {', '.join(hosts)}; details: `meshswarm entry ls`"))
+
+
+async def problems_after(client: Client, names: Collection[str], tell: Tell) -> list[str]:
+    """Wait until the entries have seen the labels of these services, and return their problems."""
+    deadline = asyncio.get_running_loop().time() + VERDICT_S
+    while True:
+        view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
+        sources = [one for one in sources_of(view.services.values()) if one.name in names]
+        wanted = {one.id: one.labelled.digest for one in sources}
+        statuses = await statuses_of(client, view)
+        current = {key: one for key, one in statuses.items() if wanted.items() <= one.seen.items()}
+        if current == statuses or asyncio.get_running_loop().time() > deadline:
+            break
+        await asyncio.sleep(0.2)
+    if not statuses:
+        tell(warning(f"no task of the entry is ready: meshswarm why {ENTRY}"))
+    for node_id in sorted(statuses.keys() - current.keys()):
+        why = statuses[node_id].obstacle or "they have not arrived"
+        tell(warning(f"the entry on {view.nodes[node_id].name} lacks the new routes: {why}"))
+    return [f"{one.name}: {why}" for one in sources for why in reported(view, current, one.id)]
+
+
+def reported(view: View, statuses: Mapping[NodeId, EntryStatus], key: ServiceId) -> Iterator[str]:
+    """Yield each problem of a service once, with the nodes if not all have it."""
+    nodes: dict[str, list[str]] = {}
+    for node_id, status in statuses.items():
+        for why in status.problems.get(key, ()):
+            nodes.setdefault(why, []).append(view.nodes[node_id].name)
+    for why, names in nodes.items():
+        yield why if len(names) == len(statuses) else f"on {', '.join(sorted(names))}: {why}"
+
+
+async def statuses_of(client: Client, view: View) -> dict[NodeId, EntryStatus]:
+    """Ask the nodes on which the entry runs or starts."""
+    service = view.service_named(ENTRY)
+    nodes = {
+        node.id
+        for task in (view.tasks_of(service.id) if service else ())
+        if task.node_id and (node := view.nodes.get(task.node_id))
+        if standing_of(task, node) in (Standing.SERVING, Standing.STARTING)
+    }
+    places = asyncio.Semaphore(ASKED_TOGETHER)
+
+    async def ask(node_id: NodeId) -> EntryStatus:
+        try:
+            async with places:
+                return await client.entry_status(node_id)
+        except MeshswarmError as error:
+            return EntryStatus(obstacle=f"its agent cannot be asked: {error.message}")
+
+    async with asyncio.TaskGroup() as group:
+        asked = {one: group.create_task(ask(one), name="entry status") for one in sorted(nodes)}
+    return {node_id: task.result() for node_id, task in asked.items()}

@@ -1,0 +1,86 @@
+"""Warn about volumes that begin without a service's data, and about replicas that share one.
+
+Pure.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from meshswarm.actions.checks.network_warnings import in_words
+from meshswarm.control.volumes.host_volumes import is_shared, volumes_of
+from meshswarm.formats.placeholders import differs_by_task
+from meshswarm.formats.wording import count
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.store.view import View
+
+
+def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return the warnings about services that are to get these specs. `view` is the state before
+    the change."""
+    rows = tuple(specs)
+    return [*(warning for spec in rows for warning in _new(view, spec)), *_shared(rows)]
+
+
+def _new(view: View, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a sentence for each new volume that takes the place of one with data."""
+    present = view.service_named(spec.name)
+    if present is None:
+        return
+    own = volumes_of(present.spec.task)
+    before = {one.target: one.source for one in present.spec.task.mounts if one.source in own}
+    for mount in spec.task.mounts:
+        old = before.get(mount.target)
+        if old is None or old == mount.source or not _is_new(view, mount, spec.name):
+            continue
+        if nodes := nodes_with(view, old, spec.name):
+            name = f"the new volume {mount.source}" if mount.source else "a new unnamed volume"
+            yield (
+                f"{spec.name} gets {name} at {mount.target}, without the data in {old}, which "
+                f"stays on {in_words(nodes)}"
+            )
+
+
+def _is_new(view: View, mount: Mount, service: str) -> bool:
+    """Return whether the mount's volume is made on a host, and no task has used it yet."""
+    if mount.kind is not MountKind.VOLUME or mount.external or is_shared(mount):
+        return False
+    source = mount.source or ""
+    rows = view.held_volumes.values()
+    return all(name_for(source, service, row.slot) not in places_of(row) for row in rows)
+
+
+def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
+    """Return the nodes on which the service has used the volume."""
+    rows = (row for row in view.held_volumes.values() if row.service == service)
+    places = (places_of(row).get(name_for(volume, service, row.slot)) for row in rows)
+    found = {node_id for node_id in places if node_id is not None}
+    return sorted(node_name(view, node_id) or node_id for node_id in found)
+
+
+def _shared(specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    """Yield a sentence about the services whose replicas on one node write to the same volume."""
+    found = [(spec, names) for spec in specs if (names := _written_together(spec))]
+    if not found:
+        return
+    names = [name for _, several in found for name in several]
+    volumes = f"the volume{'s' if len(names) > 1 else ''} {in_words(names)}"
+    if len(found) == 1:
+        [(spec, _)] = found
+        who = f"{spec.name} has {count(spec.replicas, 'replica')}"
+    else:
+        who = f"{in_words([spec.name for spec, _ in found])} have several replicas each"
+    yield (
+        f"{who} that write to {volumes}: each node has a volume of its own, new ones are empty, "
+        "and replicas on one node write to the same one. Run one replica, or put {{.Task.Slot}} in "
+        "the volume's name"
+    )
+
+
+def _written_together(spec: ServiceSpec) -> list[str]:
+    """Return the volumes to which several replicas of the service would write on one node."""
+    if spec.mode.is_global or spec.replicas < 2:
+        return []
+    written = {one.source for one in spec.task.mounts if not one.read_only}
+    return [one for one in volumes_of(spec.task) if one in written and not differs_by_task(one)]

@@ -1,0 +1,1 @@
+"""Push images to the nodes, without a registry."""

@@ -1,0 +1,47 @@
+"""Drain, pause and activate nodes."""
+
+import asyncio
+from collections.abc import Iterable
+
+from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import WAIT_S, wait
+from meshswarm.client import Client
+from meshswarm.errors import first_of
+from meshswarm.model.node import Availability
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.view import Table
+
+
+async def set_availability(
+    client: Client,
+    names: Iterable[str],
+    availability: Availability,
+    *,
+    drain_s: float,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Set the nodes' availability. Unless `wait_s` is None, wait until drained nodes are empty."""
+    record, view = Recorder(tell), await client.read(Table.NODES)
+    nodes = [view.find_node(name) for name in names]
+    commands = [
+        UpdateNode(node_id=node.id, availability=availability, drain_s=drain_s) for node in nodes
+    ]
+    record(Proposing())
+    try:
+        # Drain all nodes at once. One after the other, the tasks of the first would move to the
+        # next.
+        async with asyncio.TaskGroup() as group:
+            asked = [
+                group.create_task(client.propose(command), name=f"set {command.node_id}")
+                for command in commands
+            ]
+    except ExceptionGroup as errors:
+        raise first_of(errors) from errors
+    record(Accepted(tuple(one for each in asked for one in each.result().effects)))
+    if wait_s is not None and availability is Availability.DRAIN:
+        empty = frozenset(node.id for node in nodes)
+        await wait(client, Goal(empty=empty, now_ms=now_ms()), wait_s, record)
+    return record.result

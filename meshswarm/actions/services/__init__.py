@@ -1,0 +1,1 @@
+"""Change single services: update, scale, roll back, restart and remove them."""

@@ -1,0 +1,180 @@
+"""The changes of services that users know by name. Each takes the full names of services.
+
+All wait for at most `wait_s` seconds, and raise the errors of `waiting.wait`. With `wait_s` None
+they return once the cluster has accepted the change.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
+from meshswarm.actions.events import Recorder, Result, Tell, ignore, note
+from meshswarm.actions.registries.deploying import ImageUpdate
+from meshswarm.actions.services.change import Make, change
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import WAIT_S
+from meshswarm.client import Client
+from meshswarm.model.service import ServiceSpec
+from meshswarm.store.commands import (
+    Command,
+    PauseRollout,
+    PutService,
+    RemoveService,
+    RemoveStack,
+    RestartService,
+    ResumeRollout,
+    RollBackService,
+    ScaleService,
+)
+from meshswarm.store.view import View
+
+Edit = Callable[[ServiceSpec], ServiceSpec]
+
+
+async def update(
+    client: Client,
+    name: str,
+    edit: Edit,
+    *,
+    force: bool = False,
+    image: ImageUpdate | None = None,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Give the service the spec that `edit` makes of its present one.
+
+    `force` replaces the tasks even if their spec stays. Without `image`, the image is resolved to a
+    digest if the edit changes its name.
+    """
+    record = Recorder(tell)
+
+    async def amend(client: Client, view: View, commands: list[Command]) -> list[Command]:
+        present = view.find_service(name).spec
+        has_image = edit(present).task.image != present.task.image
+        return await (image or ImageUpdate(has_image=has_image)).apply(
+            client, view, commands, record
+        )
+
+    makes: list[Make] = [
+        partial(edited, name, edit, record),
+        *([partial(forced, name, edit)] if force else []),
+    ]
+    goal = Goal(is_step=True, is_restart=force)
+    await change(client, *makes, goal=goal, amend=amend, wait_s=wait_s, tell=record)
+    return record.result
+
+
+def edited(name: str, edit: Edit, tell: Tell, view: View) -> Command:
+    """Return the command for the edit. It is refused if somebody changes the service meanwhile."""
+    service = view.find_service(name)
+    spec = as_known(view, service.spec, edit(service.spec))
+    for text in upgrade_notes(view, [spec]):
+        tell(note(text))
+    return PutService(spec=fitted(view, spec), version=service.version)
+
+
+def forced(name: str, edit: Edit, view: View) -> Command | None:
+    """Return the command that replaces the service's tasks, or None if the edit does that."""
+    service = view.find_service(name)
+    is_same = edit(service.spec).task == service.spec.task
+    return RestartService(service_id=service.id) if is_same else None
+
+
+async def scale(
+    client: Client,
+    counts: Iterable[tuple[str, int]],
+    *,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Give each named service its number of replicas."""
+
+    def make(name: str, replicas: int, view: View) -> Command:
+        return ScaleService(service_id=view.find_service(name).id, replicas=replicas)
+
+    makes = (partial(make, name, replicas) for name, replicas in counts)
+    return await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+
+
+async def rollback(
+    client: Client,
+    name: str,
+    to: int | None = None,
+    *,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Return the service to a revision, by default to the one before its last rollout."""
+
+    def make(view: View) -> Command:
+        found = view.find_service(name)
+        last, number = view.rollouts.get(found.id), to
+        if number is None and last is not None and not last.phase.goes_back:
+            number = last.stable_revision if last.stable_revision != found.revision else None
+        return RollBackService(service_id=found.id, revision=number)
+
+    return await change(client, make, wait_s=wait_s, tell=tell)
+
+
+async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:
+    """Pause the service's rollout. There is nothing to wait for."""
+
+    def make(view: View) -> Command:
+        return PauseRollout(service_id=view.find_service(name).id)
+
+    return await change(client, make, wait_s=None, tell=tell)
+
+
+async def resume(
+    client: Client,
+    name: str,
+    step: bool | None = None,
+    *,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Continue a paused rollout: with one step, with all, or by default as the service says."""
+
+    def make(view: View) -> Command:
+        found = view.find_service(name)
+        last = view.rollouts.get(found.id)
+        goes_back = last is not None and last.phase.goes_back
+        policy = found.spec.rollback if goes_back else found.spec.update
+        return ResumeRollout(service_id=found.id, step=policy.step if step is None else step)
+
+    goal = Goal(is_step=step is not False)
+    return await change(client, make, goal=goal, wait_s=wait_s, tell=tell)
+
+
+async def restart(
+    client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+) -> Result:
+    """Replace all tasks of the services, in the order and number of an update."""
+
+    def make(name: str, view: View) -> Command:
+        return RestartService(service_id=view.find_service(name).id)
+
+    makes, goal = (partial(make, name) for name in names), Goal(is_step=True, is_restart=True)
+    return await change(client, *makes, goal=goal, wait_s=wait_s, tell=tell)
+
+
+async def remove(
+    client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+) -> Result:
+    """Remove the services. Their named volumes stay."""
+
+    def make(name: str, view: View) -> Command:
+        return RemoveService(service_id=view.find_service(name).id)
+
+    return await change(client, *(partial(make, name) for name in names), wait_s=wait_s, tell=tell)
+
+
+async def remove_stacks(
+    client: Client, stacks: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+) -> Result:
+    """Remove the stacks with all their services and jobs. Their named volumes stay."""
+
+    def make(name: str, _: View) -> Command:
+        return RemoveStack(name=name)
+
+    return await change(client, *(partial(make, name) for name in stacks), wait_s=wait_s, tell=tell)

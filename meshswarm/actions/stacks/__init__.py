@@ -1,0 +1,1 @@
+"""Read, prepare, plan and deploy the stack of a Compose file."""

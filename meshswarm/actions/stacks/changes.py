@@ -1,0 +1,293 @@
+"""Describe what a deploy changes in a stack, before or during the deploy. Pure."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+import attrs
+from attrs import evolve, frozen
+
+from meshswarm.actions.checks.network_specs import fitted_stack
+from meshswarm.actions.checks.routes import with_entry
+from meshswarm.compose.convert.project_files import PATH_LABEL, Writable
+from meshswarm.compose.load import Loaded
+from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.errors import Conflict
+from meshswarm.model.file import FileForm, FileKind, FileUse
+from meshswarm.model.image import short
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume import Mount
+from meshswarm.reports.plain import plain
+from meshswarm.store.handlers import autoscale
+from meshswarm.store.handlers.jobs import jobs_of
+from meshswarm.store.handlers.services import is_of_job
+from meshswarm.store.view import View
+
+MAX_CHANGES = 6
+"""The number of changes of a service that are described. The others are counted."""
+
+MAX_VALUE = 60
+"""Longer values are not shown, only that they changed."""
+
+FILES = "files"
+
+Path = tuple[str, ...]
+"""The keys that lead to a value."""
+
+_NOTHING = object()
+"""Takes the place of a missing value."""
+
+
+@frozen(kw_only=True)
+class Change:
+    """A changed value of a service. `old` and `new` are None if they are not shown."""
+
+    field: str
+    """Such as `image`, `environment PASSWORD` or `limits.memory_bytes`."""
+    verb: str
+    """added, removed or changed."""
+    old: str | None = None
+    new: str | None = None
+
+    def __str__(self) -> str:
+        """Return the change in words: `image shop:1 -> shop:2`, `environment A added`."""
+        if self.old is None or self.new is None:
+            return f"{self.field} {self.verb}"
+        return f"{self.field} {self.old} -> {self.new}"
+
+
+def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
+    """Return the stack, with the present number of replicas where its file does not set one.
+
+    So a deploy does not undo `service scale`. Services also keep the data that they write, see
+    `with_kept_data`, and their networks and ports are fitted to the cluster.
+    """
+
+    def kept(spec: ServiceSpec) -> ServiceSpec:
+        present = view.service_named(spec.name)
+        if present is not None:
+            spec = with_kept_data(spec, present.spec, loaded.writable)
+        if spec.autoscale is not None:
+            return autoscale.with_kept_replicas(view, spec)
+        if spec.name not in loaded.without_replicas or present is None:
+            return spec
+        is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
+        return evolve(spec, replicas=present.spec.replicas) if is_alike else spec
+
+    stack = evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services)))
+    return fitted_stack(view, with_entry(view, stack))
+
+
+def with_kept_data(
+    spec: ServiceSpec, present: ServiceSpec, writable: Iterable[Writable]
+) -> ServiceSpec:
+    """Return the new spec, but with the present mounts of all paths that services may write.
+
+    A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
+    the project does not change the service.
+    """
+    for one in writable:
+        target, task, had = one.mount.target, spec.task, present.task
+        if one.service != spec.name:
+            continue
+        now = [mount for mount in task.mounts if mount.target == target]
+        kept = [mount for mount in had.mounts if mount.target == target]
+        is_same_volume = _volumes(now) == _volumes(kept)
+        if kept != [one.mount] and not (now and is_same_volume):
+            continue
+        mounts = [*(mount for mount in task.mounts if mount.target != target), *kept]
+        files = [use for use in task.files if use.target != target]
+        files += [use for use in had.files if use.target == target]
+        mounts.sort(key=_by_target(one.targets))
+        files.sort(key=_by_target(one.targets))
+        spec = evolve(spec, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))
+    return spec
+
+
+def _volumes(mounts: Iterable[Mount]) -> list[tuple[str | None, bool]]:
+    return [(mount.source, mount.read_only) for mount in mounts]
+
+
+def _by_target(targets: tuple[str, ...]) -> Callable[[Mount | FileUse], int]:
+    """Return a sort key that puts files and mounts in the order of the Compose file."""
+
+    def place(one: Mount | FileUse) -> int:
+        return targets.index(one.target) if one.target in targets else -1
+
+    return place
+
+
+def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
+    """Yield a sentence for each service whose number of replicas the file changes."""
+    for service in spec.services:
+        present = view.service_named(service.name)
+        if present is not None and present.spec.replicas != service.replicas:
+            numbers = f"{present.spec.replicas} -> {service.replicas}"
+            why = "within its new limits" if service.autoscale else "as the file says"
+            yield f"{service.name}: replicas {numbers}, {why}"
+
+
+def project_paths(*views: View) -> dict[str, str]:
+    """Return the paths of project files by the names of the configs that hold them."""
+    return {
+        config.name: config.labels[PATH_LABEL]
+        for view in views
+        for config in view.configs.values()
+        if PATH_LABEL in config.labels
+    }
+
+
+def spec_changes(before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]) -> str:
+    """Return the differences in one line: `image shop:1 -> shop:2, replicas 3 -> 5`."""
+    changes = changes_of(before, after, paths)
+    more = len(changes) - MAX_CHANGES
+    return ", ".join(map(str, changes[:MAX_CHANGES])) + (f" and {more} more" if more > 0 else "")
+
+
+def changes_of(
+    before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]
+) -> tuple[Change, ...]:
+    """Return every value that differs between two versions of a service.
+
+    `paths` is the result of `project_paths`.
+    """
+    old: dict[Path, object] = {}
+    new: dict[Path, object] = {}
+    for path, was, now in _differing(before, after):
+        old |= _values(was, path, paths)
+        new |= _values(now, path, paths)
+    keys = [key for key in {**old, **new} if old.get(key) != new.get(key)]
+    return tuple(_change(key, old.get(key), new.get(key)) for key in keys)
+
+
+def _differing(before: object, after: object, path: Path = ()) -> Iterator[tuple[Path, Any, Any]]:
+    """Yield the smallest parts that differ, with the keys that lead to them."""
+    if before == after:
+        return
+    if isinstance(before, Mapping) and isinstance(after, Mapping):
+        for key in {**before, **after}:
+            inner = (*path, str(key))
+            yield from _differing(before.get(key, _NOTHING), after.get(key, _NOTHING), inner)
+    elif type(before) is type(after) and attrs.has(type(before)):
+        for field in attrs.fields(type(before)):  # type: ignore[arg-type]
+            was, now = getattr(before, field.name), getattr(after, field.name)
+            yield from _differing(was, now, (*path, field.name))
+    else:
+        yield path, before, after
+
+
+def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, object]:
+    """Return the values in a part of the spec by their keys. Each config and secret is one
+    value."""
+    if part is _NOTHING or path == ("task", "resolved_image"):
+        return {}
+    if path == ("task", "image_digest"):
+        return {path: short(part) or None}
+    if path == ("task", "files"):
+        return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
+    if path == ("autoscale",) and part is not None:
+        inner = attrs.asdict(part, recurse=False).items()
+        return {k: v for name, one in inner for k, v in _values(one, (*path, name), paths).items()}
+    if path == ("autoscale", "targets"):
+        return {("autoscale", "target", one.metric.value): str(one) for one in part}
+    if path == ("autoscale", "schedule"):
+        return {(*path, str(number)): str(one) for number, one in enumerate(part, start=1)}
+    return dict(_leaves(plain(part), path))
+
+
+def _named_files(uses: Iterable[FileUse], paths: Mapping[str, str]) -> dict[str, list[FileUse]]:
+    """Group the uses by their names for people: `secret shop_key`, `file nginx.conf`."""
+    named: dict[str, list[FileUse]] = {}
+    name = ""
+    for use in uses:
+        if use.form is not FileForm.MORE:  # a further piece has the name of the first
+            name = _file_name(use, paths)
+        named.setdefault(name, []).append(use)
+    return named
+
+
+def _file_name(use: FileUse, paths: Mapping[str, str]) -> str:
+    if use.kind is not FileKind.CONFIG or use.source not in paths:
+        return f"{use.kind.value} {use.source}"
+    return f"{'file' if use.form is FileForm.WHOLE else 'folder'} {paths[use.source]}"
+
+
+def _leaves(value: object, path: Path = ()) -> Iterator[tuple[Path, object]]:
+    """Yield every value that is not a mapping, with the keys that lead to it."""
+    if not isinstance(value, Mapping):
+        yield path, value
+        return
+    for key, part in value.items():
+        yield from _leaves(part, (*path, str(key)))
+
+
+def _change(path: Path, old: object, new: object) -> Change:
+    """Return one difference.
+
+    Values of variables are not shown, because they are often passwords.
+    """
+    verb = "added" if old is None else "removed" if new is None else "changed"
+    match path:
+        case ("task", "environment", name):
+            return Change(field=f"environment {name}", verb=verb)
+        case (first, name) if first == FILES:
+            return Change(field=name, verb=verb)
+        case ("task", *keys) | keys:
+            was, now = _text(old), _text(new)
+            if was is None or now is None or max(len(was), len(now)) > MAX_VALUE:
+                return Change(field=".".join(keys), verb="changed")
+            return Change(field=".".join(keys), verb=verb, old=was, new=now)
+
+
+def _text(value: object) -> str | None:
+    """Return the value for people, or None for a list that has more than strings."""
+    if isinstance(value, list):
+        words = [item for item in value if isinstance(item, str)]
+        return repr(" ".join(words)) if len(words) == len(value) else None
+    return "none" if value is None else str(value)
+
+
+def completed(view: View, stack: str) -> list[str]:
+    """Return the services of the stack that have completed and will not run again."""
+    return [
+        service.spec.name
+        for service in view.services_of(stack)
+        if not service.spec.mode.is_job
+        and (slots := slots_of(view.tasks_of(service.id)))
+        and all(slot.live is None and _has_completed(slot) for slot in slots)
+    ]
+
+
+def _has_completed(slot: Slot) -> bool:
+    return slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
+
+
+def removed_by(view: View, spec: StackSpec, *, replace: bool = False) -> list[str]:
+    """Return the services and jobs of the stack that this spec no longer has.
+
+    :raises Conflict: if the spec has none of them, because then it is another project with the same
+        name. With `replace`, that project is removed instead.
+    """
+
+    present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
+    present |= {job.spec.name for job in jobs_of(view, spec.name)}
+    wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}
+    if present and not wanted and not replace:
+        raise Conflict(
+            f"a stack {spec.name} runs already, and this file has no service to deploy",
+            details=[f"it runs {_listed(present)}"],
+            hint="choose services that have `profiles` with --profile NAME, "
+            f"or remove the stack: meshswarm stack rm {spec.name}",
+        )
+    if present and not present & wanted and not replace:
+        raise Conflict(
+            f"a stack {spec.name} runs already, and this file has none of its services",
+            details=[f"it runs {_listed(present)}", f"the file has {_listed(wanted)}"],
+            hint="deploy it beside that one with -p NAME, or in its place with --replace",
+        )
+    return sorted(present - wanted)
+
+
+def _listed(names: set[str]) -> str:
+    return ", ".join(sorted(names))

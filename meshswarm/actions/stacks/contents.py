@@ -1,0 +1,72 @@
+"""Store the contents of a stack's own configs and secrets, or make the commands for a trial."""
+
+import hashlib
+
+from meshswarm.actions.events import Tell, ignore, info
+from meshswarm.actions.files import OWNER_LABEL, put, row_of
+from meshswarm.actions.stacks.project_files import in_words
+from meshswarm.client import Client
+from meshswarm.compose.convert.files import Content
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import Conflict
+from meshswarm.model.config import Config
+from meshswarm.model.file import FileKind, Secret
+from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
+from meshswarm.store.view import View
+
+
+async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> None:
+    """Store the contents. Services get them with the stack.
+
+    :raises Conflict: if a config or secret with this name exists and does not belong to the stack.
+    """
+    for file in loaded.files:
+        present = await row_of(client, file.kind, file.name)
+        labels = _labels(loaded.spec.name, file, present)
+        version = 0 if present is None else present.version
+        await client.propose(await put(client, file.kind, file.name, file.data, labels, version))
+    if loaded.taken:
+        tell(info(f"sent files of the project: {in_words(loaded.taken)}"))
+
+
+def trial_commands(view: View, loaded: Loaded) -> list[Command]:
+    """Return commands that stand for `put_files` on a copy of the state. Raises like it. Pure.
+
+    New secrets are empty. Present ones are left out, since only managers can tell whether their
+    contents differ: see `sealed_again`.
+    """
+    found: list[Command] = []
+    key_id = next(iter(view.secrets_keys), "trial")
+    if not view.secrets_keys and any(file.kind is FileKind.SECRET for file in loaded.files):
+        found.append(PutSecretsKey(key_id=key_id, sealed_for={}))
+    for file in loaded.files:
+        if file.kind is FileKind.CONFIG:
+            labels = _labels(loaded.spec.name, file, view.configs.get(file.name))
+            found.append(PutConfig(name=file.name, data=file.data, labels=labels))
+            continue
+        labels = _labels(loaded.spec.name, file, view.secrets.get(file.name))
+        if file.name not in view.secrets:
+            digest = hashlib.blake2b(file.name.encode(), digest_size=16).digest()
+            found.append(
+                PutSecret(name=file.name, sealed=b"", digest=digest, key_id=key_id, labels=labels)
+            )
+    return found
+
+
+async def sealed_again(client: Client, view: View, loaded: Loaded) -> list[Command]:
+    """Return the commands for the stack's present secrets. A manager only encrypts them."""
+    return [
+        await client.sealed(file.name, file.data)
+        for file in loaded.files
+        if file.kind is FileKind.SECRET and file.name in view.secrets
+    ]
+
+
+def _labels(stack: str, file: Content, present: Config | Secret | None) -> dict[str, str]:
+    """Return the labels to store the file with, unless its name belongs to somebody else."""
+    if present is not None and present.labels.get(OWNER_LABEL) != stack:
+        raise Conflict(
+            f"{file.kind.value} {file.name} exists, and does not belong to stack {stack}",
+            hint="use it with `external: true`, or give yours another `name`",
+        )
+    return {**file.labels, OWNER_LABEL: stack}

@@ -1,0 +1,180 @@
+"""Deploy a stack: build its images, prepare and propose it, and wait until it runs."""
+
+from collections.abc import Collection, Iterator
+
+from attrs import frozen
+
+from meshswarm.actions.builds.choice import wanted_builds
+from meshswarm.actions.checks.after import (
+    warn_of_names,
+    warn_of_ports,
+    warn_of_running,
+    warn_of_volumes,
+)
+from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.checks.routes import confirm_routes
+from meshswarm.actions.events import (
+    Accepted,
+    Effects,
+    Proposing,
+    Recorder,
+    Result,
+    Tell,
+    ignore,
+    info,
+    note,
+)
+from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
+from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes
+from meshswarm.actions.stacks.contents import put_files
+from meshswarm.actions.stacks.deployed_files import check_project, note_project
+from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
+from meshswarm.actions.stacks.waiting_tasks import try_again
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
+from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import MeshswarmError
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.commands import PutStack
+from meshswarm.store.view import Table, View
+
+
+@frozen(kw_only=True)
+class Submitted:
+    """A stack that the cluster has accepted."""
+
+    spec: StackSpec
+    effects: Effects
+    without_replicas: Collection[str]
+    """The services whose file leaves the number of replicas as it is."""
+
+
+async def deploy(
+    client: Client,
+    loaded: Loaded,
+    choices: Choices = USUAL,
+    *,
+    wait_s: float | None = WAIT_S,
+    tell: Tell = ignore,
+) -> Result:
+    """Deploy the stack. With `wait_s` None, return once the cluster has accepted it.
+
+    Raises the refusals of `prepare.checked_stack` and of the cluster, and the errors of
+    `waiting.wait`.
+    """
+    record = Recorder(tell)
+    if choices.project is not None and not choices.replace:
+        await check_project(client, loaded.spec, choices.project)
+    built = await with_images(client, loaded, choices, record)
+    if choices.with_logins:
+        await take_logins(client, specs_of(loaded.spec), record)
+    await follow(client, await submit(client, built, choices, record), wait_s, record)
+    return record.result
+
+
+async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
+    """Return the stack after building its images: all, none, or by default the missing ones."""
+    if not loaded.builds:
+        if choices.rebuild:
+            tell(note("nothing is built, since no service or job has `build`"))
+        return loaded
+    view = await client.read(
+        Table.SERVICES, Table.JOBS, Table.RUNS, Table.NODES, Table.IMAGES, Table.MEMBERS
+    )
+    removed_by(view, loaded.spec, replace=choices.replace)  # another project must keep its images
+    if not (wanted := wanted_builds(view, loaded, choices.rebuild, tell)):
+        return loaded
+    from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
+
+    return await build_and_push(client, view, loaded, wanted, choices.build_on, tell)
+
+
+async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Submitted:
+    """Prepare a stack whose images exist, and propose it with its configs and secrets."""
+    before = await state_for(client, loaded)
+    spec = await prepare(client, before, loaded, choices, tell)
+    for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
+        tell(info(line))
+    await put_files(client, loaded, tell)
+    tell(Proposing())
+    effects = (await client.propose(PutStack(spec=spec))).effects
+    with change_accepted():
+        if choices.project is not None:
+            await note_project(client, spec.name, choices.project)
+        tell_of_digests(before, spec.services, tell)
+        for line in replica_changes(before, spec):
+            tell(info(line))
+        warn_of_volumes(before, spec.services, tell)
+        tell(Accepted(effects))
+        unchanged = {name for name, effect in effects if effect == "unchanged"}
+        await try_again(client, unchanged & {service.name for service in spec.services}, tell)
+    return Submitted(spec=spec, effects=effects, without_replicas=loaded.without_replicas)
+
+
+async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: Tell) -> None:
+    """Wait until the stack runs and its routes are in force, and report how the deploy ended.
+
+    With `wait_s` None, report only what is known already.
+    """
+    name = stack.spec.name
+    with change_accepted():
+        if wait_s is not None:
+            await _await_stack(client, stack, wait_s, tell)
+            return
+        view = await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS)
+    warn_of_names(view, name, tell=tell)
+    tell(info(f"stack {name} accepted; `meshswarm stack ps {name}` shows its progress"))
+
+
+async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Tell) -> None:
+    spec = stack.spec
+    goal = Goal(
+        whole=frozenset(service.name for service in spec.services),
+        gone=frozenset(name for name, effect in stack.effects if effect == "removed"),
+        specs={service.name: service.task for service in spec.services},
+        is_step=True,
+    )
+    known: list[str] = []
+    if any(service.task.ports for service in spec.services):
+        known = warn_of_ports(await client.read(Table.SERVICES), spec.services, tell=tell)
+    try:
+        await wait(client, goal, wait_s, tell)
+    except MeshswarmError:
+        view = await client.read(*TABLES)
+        warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
+        raise
+    view = await client.read(*TABLES)
+    for line in _ending(view, stack):
+        tell(info(line))
+    warn_of_names(view, spec.name, known, tell=tell)
+    warn_of_running(view, goal.whole, tell)
+    await confirm_routes(client, view, spec, tell)
+
+
+def _removals(removed: list[str], left_out: Collection[str]) -> Iterator[str]:
+    """Yield which services and jobs the deploy removes, and why."""
+    if gone := [name for name in removed if name not in left_out]:
+        yield f"removing what is no longer in the file: {', '.join(gone)}"
+    if unchosen := [name for name in removed if name in left_out]:
+        yield f"removing services whose profile is not chosen with --profile: {', '.join(unchosen)}"
+
+
+def _ending(view: View, stack: Submitted) -> Iterator[str]:
+    """Yield how the deploy ended: what runs, has completed or is paused after its step."""
+    spec = stack.spec
+    resting = [
+        f"{service.spec.name} is paused after its step: {rollout.well} of {service.spec.replicas} "
+        f"tasks have revision {rollout.revision}; `meshswarm service resume {service.spec.name}` "
+        "continues"
+        for service in view.services_of(spec.name)
+        if (rollout := view.rollouts.get(service.id)) is not None and rollout.phase.is_paused
+    ]
+    over = completed(view, spec.name)
+    ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""
+    yield from resting or [f"stack {spec.name} runs as the file says{ended}"]
+    for service in spec.services:
+        if service.replicas == 0 and service.autoscale is not None:
+            yield f"{service.name} is idle at 0 replicas; autoscaling starts it when it is needed"
+        elif service.replicas == 0 and service.name in stack.without_replicas:
+            yield f"{service.name} keeps 0 replicas, as `service scale` has set them"

@@ -1,0 +1,97 @@
+"""Remember which Compose file this user deployed as which stack.
+
+Stacks are named after folders, and two projects may have folders of the same name. Their services
+may have the same names as well, such as `app` and `db`. Then the second project would replace the
+first one, and run on its data.
+"""
+
+import contextlib
+import json
+from pathlib import Path
+
+from meshswarm.actions.stacks.changes import removed_by
+from meshswarm.actions.user_folders import state_home
+from meshswarm.client import Client
+from meshswarm.compose.project import Project
+from meshswarm.compose.stack_name import normalised
+from meshswarm.errors import Conflict
+from meshswarm.model.stack import Stack, StackSpec
+from meshswarm.store.view import Table
+
+KEPT = 1_000
+"""The number of stacks that are remembered; the oldest are forgotten."""
+
+
+async def check_project(client: Client, spec: StackSpec, project: Project) -> None:
+    """Raise `Conflict` if this stack runs another project of this user, which still exists."""
+
+    if (stack := await _stack(client, spec.name)) is None:
+        return
+    try:
+        refuse_other_project(_record(), stack, project)
+    except Conflict:
+        # If the projects have no service in common, that refusal names the services of both.
+        removed_by(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), spec)
+        raise
+
+
+async def note_project(client: Client, name: str, project: Project) -> None:
+    """Note that this stack was deployed from the project's file."""
+    if (stack := await _stack(client, name)) is not None:
+        remember(_record(), stack, project)
+
+
+async def _stack(client: Client, name: str) -> Stack | None:
+
+    return (await client.read(Table.STACKS)).stacks.get(name)
+
+
+def _record() -> Path:
+    return state_home() / "deployed-files.json"
+
+
+def refuse_other_project(record: Path, stack: Stack, project: Project) -> None:
+    """Raise `Conflict` if the stack runs another existing project of this user.
+
+    This concerns only stacks that are named after their folder, since two folders can have the same
+    name by accident. A name in the file or after `-p` was chosen on purpose.
+    """
+
+    before = _remembered(record).get(_key(stack))
+    now = project.files[0].path
+    is_from_folder = project.name is None and normalised(Path(now).parent.name) == stack.name
+    if before is None or not is_from_folder or Path(before).parent == Path(now).parent:
+        return
+    if Path(before).is_file():
+        raise Conflict(
+            f"stack {stack.name} runs another project, whose folder has the same name",
+            details=[f"it runs {before}", f"this is {now}"],
+            hint="deploy it beside that one with -p NAME, or in its place with --replace",
+        )
+
+
+def remember(record: Path, stack: Stack, project: Project) -> None:
+    """Note that the stack was deployed from this project's file."""
+    known = _remembered(record)
+    known.pop(_key(stack), None)
+    known[_key(stack)] = project.files[0].path
+    # Without a home directory, as in many CI jobs, only the check for other projects is missing.
+    with contextlib.suppress(OSError):
+        record.parent.mkdir(parents=True, exist_ok=True)
+        aside = record.with_suffix(".new")
+        aside.write_text(json.dumps(dict(list(known.items())[-KEPT:]), indent=0), encoding="utf-8")
+        aside.replace(record)
+
+
+def _key(stack: Stack) -> str:
+    """Return a key that differs for stacks of the same name in other clusters."""
+    return f"{stack.name} {stack.created_at_ms}"
+
+
+def _remembered(record: Path) -> dict[str, str]:
+    """Return the files by stack. A missing or damaged record counts as empty."""
+    try:
+        known = json.loads(record.read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        return {}
+    return {key: str(file) for key, file in known.items()} if isinstance(known, dict) else {}

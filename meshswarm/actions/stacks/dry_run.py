@@ -1,0 +1,91 @@
+"""Find out what a deploy would change, on a copy of the cluster's state."""
+
+from collections.abc import Iterator, Mapping
+
+from attrs import Factory, evolve, frozen
+
+from meshswarm.actions.builds.choice import foretell_builds
+from meshswarm.actions.checks.after import warn_of_volumes
+from meshswarm.actions.events import Effects, Tell, ignore
+from meshswarm.actions.stacks.changes import project_paths, spec_changes
+from meshswarm.actions.stacks.contents import sealed_again, trial_commands
+from meshswarm.actions.stacks.deployed_files import check_project
+from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare
+from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import Conflict, Invalid, MeshswarmError
+from meshswarm.formats.wording import count
+from meshswarm.ids import Index
+from meshswarm.model.service import ServiceSpec
+from meshswarm.store.apply import apply_command
+from meshswarm.store.commands import Command, PutStack
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class Planned:
+    """The changes that a deploy would make."""
+
+    changes: Mapping[str, str] = Factory(dict)
+    """The changes in words, by the name of each service and job that would change."""
+    unchanged: int = 0
+    refused: MeshswarmError | None = None
+    """The error with which the deploy or the cluster would refuse the stack."""
+    commands: tuple[Command, ...] = ()
+    """The commands that the deploy would propose."""
+    effects: Effects = ()
+    """The cluster's answer for each name: `created`, `unchanged` and the like."""
+    specs: tuple[ServiceSpec, ...] = ()
+    """The services of the stack as the deploy would leave them."""
+    before: View = View()
+    after: View = View()
+
+    def lines(self) -> Iterator[str]:
+        """Yield a line for each change, and one with the number of unchanged services."""
+        yield from (f"{name}: {change}" for name, change in self.changes.items())
+        if not self.changes:
+            yield f"nothing would change: {count(self.unchanged, 'service')} as the file says"
+        elif self.unchanged:
+            yield f"{self.unchanged} {'other' if self.unchanged == 1 else 'others'} unchanged"
+
+
+async def dry_run(
+    client: Client, loaded: Loaded, choices: Choices = USUAL, *, tell: Tell = ignore
+) -> Planned:
+    """Return what a deploy would change in the cluster's present state, or why it would be refused.
+
+    Report the warnings of the deploy, and which images it would build.
+    """
+    view = after = await client.read()
+    try:
+        if choices.project is not None and not choices.replace:
+            await check_project(client, loaded.spec, choices.project)
+        await foretell_builds(client, loaded, choices.rebuild, tell)
+        stack = await prepare(client, view, loaded, choices, tell)
+        files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
+    except (Conflict, Invalid) as error:
+        return Planned(refused=error)
+    commands = (*files, PutStack(spec=stack))
+    effects: Effects = ()
+    for command in commands:
+        applied = apply_command(evolve(after, index=Index(after.index + 1)), command)
+        if applied.outcome.error is not None:
+            return Planned(refused=applied.outcome.error)
+        after, effects = applied.view, applied.outcome.effects
+    warn_of_volumes(view, stack.services, tell)
+    changed = [(name, effect) for name, effect in effects if effect != "unchanged"]
+    return Planned(
+        changes={name: _change(view, after, name) or effect for name, effect in changed},
+        unchanged=len(effects) - len(changed),
+        commands=commands,
+        effects=effects,
+        specs=stack.services,
+        before=view,
+        after=after,
+    )
+
+
+def _change(before: View, after: View, name: str) -> str:
+    """Return the changes in the service's spec, or "" if the service is new, removed or a job."""
+    old, new = before.service_named(name), after.service_named(name)
+    return spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""

@@ -1,0 +1,82 @@
+"""Turn a loaded Compose file into the checked stack that a deploy proposes.
+
+A deploy, a dry run, a plan and a simulation all come through `checked_stack`.
+"""
+
+from collections.abc import Collection
+
+from attrs import frozen
+
+from meshswarm.actions.checks import before
+from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
+from meshswarm.actions.events import Tell, note
+from meshswarm.actions.registries.deploying import resolved_stack
+from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
+from meshswarm.actions.stacks.kept_files import warn_of_kept_files
+from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
+from meshswarm.compose.project import Project
+from meshswarm.errors import Conflict
+from meshswarm.model.resolve import Resolve
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.view import View
+
+
+@frozen(kw_only=True)
+class Choices:
+    """What the user has chosen for a deploy, besides the content of the file."""
+
+    project: Project | None = None
+    """The files on this host. They are noted, so that no other folder's project takes the stack."""
+    replace: bool = False
+    """Whether the stack may take the place of another project with the same name."""
+    may_remove: Collection[str] | None = None
+    """The only services and jobs that may be removed, such as those of a plan; None for any."""
+    resolve: Resolve = Resolve.ALWAYS
+    rebuild: bool | None = None
+    """Whether all images are built, or none; None for those that the cluster lacks."""
+    build_on: str | None = None
+    """The node that builds; None for this host."""
+    with_logins: bool = False
+    """Whether this host's logins for the stack's registries are stored in the cluster."""
+
+
+USUAL = Choices()
+
+
+async def state_for(client: Client, loaded: Loaded) -> View:
+    """Return the tables that `checked_stack` needs. Tasks are read only if a check needs them."""
+    view = await client.read(*before.TABLES)
+    if before.needs_tasks(view, with_kept_replicas(view, loaded)):
+        return await client.read(*before.TABLES, *before.TASK_TABLES)
+    return view
+
+
+def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> StackSpec:
+    """Return the stack, fitted to the cluster, without asking any node or registry. Pure.
+
+    :raises Invalid: if the entry would refuse a route.
+    :raises Conflict: if a volume or network cannot be as the file says, or if the stack would
+        remove more than the user has chosen.
+    """
+    for text in upgrade_notes(view, specs_of(loaded.spec)):
+        tell(note(text))
+    stack = with_kept_replicas(view, loaded)
+    before.check_stack(view, stack, tell)
+    removed = removed_by(view, stack, replace=choices.replace)
+    allowed = removed if choices.may_remove is None else choices.may_remove
+    if unseen := sorted(set(removed) - set(allowed)):
+        raise Conflict(
+            f"this deploy would also remove {', '.join(unseen)}, which the plan did not show",
+            hint="nothing was changed; look at the plan again",
+        )
+    return stack
+
+
+async def prepare(
+    client: Client, view: View, loaded: Loaded, choices: Choices, tell: Tell
+) -> StackSpec:
+    """Return the checked stack with the digests of its images. The cluster does not change."""
+    stack = checked_stack(view, loaded, choices, tell)
+    await warn_of_kept_files(client, loaded, stack.services, tell)
+    return await resolved_stack(client, stack, choices.resolve, tell)

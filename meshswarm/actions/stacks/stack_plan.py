@@ -1,0 +1,136 @@
+"""Plan a deploy service by service, as values for people and programs. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from attrs import Factory, frozen
+
+from meshswarm.actions.stacks.changes import Change, changes_of, project_paths
+from meshswarm.forecast.forecast import ServiceForecast
+from meshswarm.formats.wording import count
+from meshswarm.model.service import Service
+from meshswarm.store.handlers.files import is_reload
+from meshswarm.store.view import View
+
+ACTIONS = {"created": "create", "removed": "remove"}
+"""The planned action for each effect that the cluster reports. All other effects mean a change."""
+
+UNCHANGED = "unchanged"
+
+DEPENDENCY = Change(field="dependency", verb="changed")
+"""The reason for the restart of a service that follows the updates of another one."""
+
+
+@frozen(kw_only=True)
+class PlannedTask:
+    """A task that would start on another node than before, or that no node takes yet."""
+
+    slot: str
+    node: str | None
+    """None if no node takes the task."""
+    message: str = ""
+    """The reason why no node takes the task."""
+
+
+@frozen(kw_only=True)
+class PlannedService:
+    """The planned change of one service or job. Its attributes are the keys of `-o json`."""
+
+    name: str
+    action: str
+    """create, change or remove."""
+    changes: tuple[Change, ...] = ()
+    replaced: int = 0
+    """The number of running tasks that would be replaced."""
+    at_once: int = 0
+    """The number of tasks that are replaced at the same time. 0 means all."""
+    order: str | None = None
+    """stop-first or start-first; None if no task is replaced."""
+    tasks: tuple[PlannedTask, ...] = ()
+
+    @property
+    def replacing(self) -> str:
+        """How its running tasks are replaced, in words."""
+        pace = f"{self.at_once} at a time" if self.at_once else "all at once"
+        return f"replaces {count(self.replaced, 'task')}, {pace}, {self.order}"
+
+    def lines(self) -> Iterator[str]:
+        """Yield a line for the service, and one for each of its changes and tasks."""
+        yield f"{self.action} {self.name}"
+        for change in self.changes:
+            yield f"  {change}"
+        if self.replaced:
+            yield f"  {self.replacing}"
+        for task in self.tasks:
+            where = f"on {task.node}" if task.node else f"waits: {task.message}"
+            yield f"  {task.slot} {where}"
+
+
+@frozen(kw_only=True)
+class StackPlan:
+    """The changes that a deploy would make."""
+
+    stack: str
+    services: tuple[PlannedService, ...] = Factory(tuple)
+    """The services that change, in the order in which the cluster begins to change them."""
+    unchanged: int = 0
+
+
+def plan_of(
+    stack: str,
+    before: View,
+    after: View,
+    effects: Sequence[tuple[str, str]],
+    forecasts: Mapping[str, ServiceForecast],
+) -> StackPlan:
+    """Return the plan.
+
+    `after` is the view with the new stack, and `effects` are the changes in it.
+    """
+    changed = [(name, effect) for name, effect in effects if effect != UNCHANGED]
+    return StackPlan(
+        stack=stack,
+        services=tuple(
+            _service(name, effect, before, after, forecasts.get(name)) for name, effect in changed
+        ),
+        unchanged=sum(effect == UNCHANGED for _, effect in effects),
+    )
+
+
+def _service(
+    name: str, effect: str, before: View, after: View, forecast: ServiceForecast | None
+) -> PlannedService:
+    action = ACTIONS.get(effect, "change")
+    old, new = before.service_named(name), after.service_named(name)
+    tasks = () if forecast is None or action == "remove" else _tasks(forecast)
+    if old is None or new is None:
+        return PlannedService(name=name, action=action, tasks=tasks)
+    replaced = _replaced(before, old, new)
+    changes = changes_of(old.spec, new.spec, project_paths(before, after))
+    return PlannedService(
+        name=name,
+        action=action,
+        changes=changes + ((DEPENDENCY,) if effect == "restarted" else ()),
+        replaced=replaced,
+        at_once=new.spec.update.parallelism if replaced else 0,
+        order=new.spec.update.order.value if replaced else None,
+        tasks=tasks,
+    )
+
+
+def _replaced(before: View, old: Service, new: Service) -> int:
+    """Return how many live tasks have an older revision and would be replaced."""
+    if new.revision == old.revision or is_reload(old.spec.task, new.spec.task):
+        return 0
+    live = sum(task.is_live for task in before.tasks_of(old.id))
+    return live if new.spec.mode.is_global else min(live, new.spec.replicas)
+
+
+def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:
+    """Return the tasks that move to another node, and those that no node takes."""
+    moved = [PlannedTask(slot=one.slot, node=one.to_node) for one in forecast.moved if one.to_node]
+    waiting = [
+        PlannedTask(slot=one.slot, node=None, message=one.message or one.reason)
+        for one in forecast.down
+        if not one.was_down or not forecast.wanted_before
+    ]
+    return (*moved, *waiting)

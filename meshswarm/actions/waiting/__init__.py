@@ -1,0 +1,1 @@
+"""Wait until an accepted change has taken effect, or say why it will not."""

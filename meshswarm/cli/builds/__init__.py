@@ -1,1 +1,0 @@
-"""Build the images of a Compose file for `deploy`, and hand them to the cluster."""

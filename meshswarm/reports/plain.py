@@ -1,0 +1,25 @@
+"""Turn frozen values into those of JSON."""
+
+from enum import Enum
+
+import attrs
+
+from meshswarm.model.task import DesiredState, TaskState
+
+
+def plain(value: object) -> object:
+    """Return a frozen value as JSON has it: attributes by their names, and states as words."""
+    match value:
+        case DesiredState() | TaskState():
+            return value.label
+        case Enum():
+            return value.value
+        case tuple() | list():
+            return [plain(item) for item in value]
+        case dict():
+            return {str(key): plain(item) for key, item in value.items()}
+        case _ if attrs.has(type(value)):
+            names = [field.name for field in attrs.fields(type(value))]  # type: ignore[arg-type]
+            return {name: plain(getattr(value, name)) for name in names}
+        case _:
+            return value

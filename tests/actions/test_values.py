@@ -1,0 +1,133 @@
+"""Actions print nothing. A program gets their warnings, progress and results as values."""
+
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+import meshswarm
+from meshswarm.actions.events import Accepted, Notice, Progress, Proposing, Result, WaitEnded
+from meshswarm.actions.services import verbs
+from meshswarm.actions.simulation import question_of
+from meshswarm.actions.stacks.deploy import deploy
+from meshswarm.actions.stacks.dry_run import dry_run
+from meshswarm.actions.stacks.plan import plan
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.project import load_stack
+from meshswarm.errors import Conflict, WaitTimedOut
+from meshswarm.store.commands import PutConfig
+from tests.actions.checks.test_volume_warnings import deployed_database
+from tests.support.fake_cluster import then
+
+NFS = "{driver_opts: {type: nfs, o: addr=192.0.2.9, device: ':/db'}}"
+DATABASE = "db: {image: db, volumes: ['data:/data']}"
+
+
+@pytest.fixture
+def client(tmp_path, capsys):
+    """A cluster whose database has data in shop_data. The test may print nothing."""
+    deployed = deployed_database(tmp_path / "compose.yml")
+    capsys.readouterr()
+    yield deployed
+    assert ("", "") == capsys.readouterr()
+
+
+@pytest.fixture
+def shop(tmp_path):
+    def loaded(services=DATABASE, rest="volumes: {data: {}}"):
+        (tmp_path / "compose.yml").write_text(f"name: shop\nservices: {{{services}}}\n{rest}")
+        return load_stack(tmp_path)
+
+    return loaded
+
+
+async def simulate(client, loaded):
+    question_of(await client.read(), [], stack=loaded)
+
+
+async def try_out(client, loaded):
+    raise (await dry_run(client, loaded)).refused
+
+
+async def test_a_deploy_reports_its_steps_in_order_and_returns_its_result(client, shop):
+    events = []
+    loaded = shop(DATABASE.replace("data:", "new:"), "volumes: {new: {}}")
+    result = await deploy(client, loaded, tell=events.append)
+    warning = (
+        "shop_db gets the new volume shop_new at /data, without the data in shop_data, which "
+        "stays on n1"
+    )
+    assert Result(effects=(("shop_db", "updated"),), warnings=(warning,)) == result
+    steps = dict.fromkeys(type(one) for one in events if not isinstance(one, Notice))
+    assert [Proposing, Accepted, Progress, WaitEnded] == list(steps)
+    assert "stack shop runs as the file says" == str(events[-1])
+
+
+async def test_a_plan_has_the_warnings_of_its_deploy(client, shop):
+    loaded = shop(DATABASE.replace("data:", "new:"), "volumes: {new: {}}")
+    planned = await plan(client, loaded)
+    assert ["shop_db"] == [one.name for one in planned.changes.services]
+    assert () != planned.warnings == (await deploy(client, loaded)).warnings
+
+
+@pytest.mark.parametrize("action", [deploy, try_out, plan, simulate])
+@pytest.mark.parametrize(
+    ("rest", "words"),
+    [
+        (f"volumes: {{data: {NFS}}}", "would start without that data"),
+        ("volumes: {data: {}}\nconfigs: {motd: {content: hi}}", "does not belong to stack shop"),
+    ],
+)
+async def test_all_ways_to_a_stack_refuse_the_same(client, shop, action, rest, words):
+    client.view = before = then(client.view, PutConfig(name="shop_motd", data=b"theirs"))
+    uses = ", configs: [motd]}" if "motd" in rest else "}"
+    with pytest.raises(Conflict, match=words):
+        await action(client, shop(DATABASE.removesuffix("}") + uses, rest))
+    assert before.services == client.view.services
+
+
+@pytest.mark.parametrize("action", [deploy, try_out, plan])
+async def test_another_project_with_the_same_name_is_refused(client, shop, action):
+    with pytest.raises(Conflict, match="this file has none of its services"):
+        await action(client, shop("web: {image: web}", ""))
+
+
+async def test_a_deploy_removes_only_what_was_agreed_to(client, shop):
+    await deploy(client, shop(DATABASE + ", web: {image: web}"))
+    with pytest.raises(Conflict, match="would also remove shop_web"):
+        await deploy(client, shop(), Choices(may_remove=()))
+    result = await deploy(client, shop(), Choices(may_remove=["shop_web"]))
+    assert ("shop_web", "removed") in result.effects
+
+
+async def test_a_rollback_cannot_leave_data_behind(client, shop):
+    await deploy(client, shop(DATABASE.replace("data:", "far:"), f"volumes: {{far: {NFS}}}"))
+    shared = client.view.find_service("shop_db").revision
+    await deploy(client, shop(DATABASE.replace("data:", "far:"), "volumes: {far: {}}"))
+    with pytest.raises(Conflict, match="shop_far has data on n1"):
+        await verbs.rollback(client, "shop_db", shared)
+
+
+async def test_an_update_takes_a_function_that_edits_the_spec(client):
+    result = await verbs.update(client, "shop_db", lambda spec: evolve(spec, labels={"a": "1"}))
+    assert Result(effects=(("shop_db", "updated"),), warnings=()) == result
+    assert {"a": "1"} == client.view.find_service("shop_db").spec.labels
+
+
+async def test_a_wait_that_fails_ends_its_progress(client):
+    events, client.on_change = [], None
+    with pytest.raises(WaitTimedOut):
+        await verbs.scale(client, [("shop_db", 2)], wait_s=0.05, tell=events.append)
+    assert WaitEnded() == events[-1]
+
+
+async def test_the_example_of_the_manual_runs(client, shop, tmp_path, monkeypatch):
+    page = (Path(meshswarm.__file__).parent / "docs" / "python.md").read_text()
+    names = {}
+    exec(page.split("```python\n")[2].partition("```")[0], names)
+    shop(DATABASE + ", web: {image: web}")
+    (tmp_path / "compose.yml").rename(tmp_path / "compose.yaml")
+    monkeypatch.chdir(tmp_path)
+    effects, _ = await names["release"](client)
+    assert ("shop_web", "created") in effects
+    assert 3 == client.view.find_service("shop_web").spec.replicas
