@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from attrs import frozen
 
 from meshswarm.errors import Invalid
+from meshswarm.formats.pasted_text import oddities
 from meshswarm.formats.wording import first_few
 
 MAX_TOLD = 100
@@ -77,6 +78,12 @@ class Report:
         self._faults: dict[str, set[Fault]] = {file: set()}
         self._warnings: dict[tuple[str, str], list[Fault]] = {}
         """The warnings by message and file, so that each message is shown once a file."""
+        self._texts: dict[str, str] = {}
+        """The text of each file, which is searched for invisible causes if the file has errors."""
+
+    def note_text(self, file: str, text: str) -> None:
+        """Remember the text of a file."""
+        self._texts[file] = text
 
     def fault(
         self,
@@ -152,7 +159,8 @@ class Report:
         total = sum(len({(one.line, one.message) for one in f}) for f in self._faults.values())
         if not total:
             return
-        lines = [
+        lines = [line for file in self._faults for line in self._oddities(file)]
+        lines += [
             line
             for is_cause in (True, False)
             for file, faults in self._faults.items()
@@ -161,6 +169,10 @@ class Report:
         count = f"{total} errors" if total > 1 else "an error"
         more = [f"and {len(lines) - MAX_TOLD} more"] if len(lines) > MAX_TOLD else []
         raise Invalid(f"{self.file} has {count}", details=lines[:MAX_TOLD] + more)
+
+    def _oddities(self, file: str) -> list[str]:
+        found = oddities(self._texts.get(file, "")) if self._faults[file] else []
+        return told_together(file, (Fault(line, "", message) for line, message in found))
 
 
 @frozen

@@ -18,6 +18,7 @@ from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 import attrs
 
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound
+from meshswarm.formats.pasted_text import oddities
 
 T = TypeVar("T")
 
@@ -41,7 +42,8 @@ class TomlFile:
         try:
             self._document = tomllib.loads(text)
         except (ValueError, RecursionError) as error:
-            raise Invalid(f"not valid TOML: {error}", where=str(file)) from error
+            odd = [f"{file.name}:{line}: {message}" for line, message in oddities(text)]
+            raise Invalid(f"not valid TOML: {error}", where=str(file), details=odd) from error
         self._places = {path: f"{file.name}:{line}" for path, line in _lines_of(text).items()}
 
     def read(self, kind: type[T]) -> T:

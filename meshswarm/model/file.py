@@ -20,6 +20,9 @@ class FileKind(Enum):
 FOLDERS = {FileKind.SECRET: "/run/secrets", FileKind.CONFIG: "/"}
 """The folders of a container in which Docker puts files with a relative target."""
 
+TEMPLATING = "io.meshswarm.templating"
+"""The label that marks a config or secret as a template. Its value is the driver, `golang`."""
+
 
 class FileForm(Enum):
     """How a node uses the content of a file. Plain processes can only use `WHOLE`."""
@@ -59,7 +62,7 @@ class FileUse:
     replaces it by the actual version when it accepts the service."""
     form: FileForm = FileForm.WHOLE
     is_template: bool = False
-    """Whether the node fills in the content for each task (`meshswarm.file_templates`)."""
+    """Whether the node fills in the content for each task (`formats.file_templates`)."""
 
 
 @frozen(kw_only=True)

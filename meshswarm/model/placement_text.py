@@ -73,9 +73,16 @@ def _constraint_key(key: str) -> str:
 
 
 def spread_key(text: str) -> str:
-    """Return a label such as `node.labels.zone`. Tasks are spread evenly over its values."""
+    """Return a label such as `node.labels.zone`. Tasks are spread evenly over its values.
+
+    The keys of constraints with one value for each node, such as `node.id`, count as labels.
+    """
     lower = text.strip().lower()
+    if lower in _CONSTRAINT_KEYS and lower != "node.ip":
+        return lower
     for prefix in _LABEL_KEYS:
         if lower.startswith(prefix) and len(lower) > len(prefix):
             return prefix + text.strip()[len(prefix) :]
-    raise ValueError(f"`{text:.80}` is not a label; write node.labels.NAME or engine.labels.NAME")
+    raise ValueError(
+        f"`{text:.80}` is not a label; write node.labels.NAME, engine.labels.NAME or node.id"
+    )

@@ -251,6 +251,7 @@ def test_wrong_shapes_are_faults(tmp_path: Path) -> None:
     ("content", "message"),
     [
         (b"a = ", "not valid TOML: Invalid value"),
+        (b"a =\xc2\xa01", ":1: has an invisible character, no-break space"),
         (b"a = " + b"[" * 100_000, "not valid TOML: maximum recursion"),
         (b"a = " + b"9" * 10_000, "not valid TOML: Exceeds the limit"),
         (b"[node]\nname = '\xe9'", "line 2 is not UTF-8 text: byte 0xe9 cannot be read"),

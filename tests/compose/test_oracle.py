@@ -328,7 +328,7 @@ def test_both_refuse_a_network_that_cannot_be_shared(project: Path, services: st
 LOUDER = r"""
 command: a | b
 command: a `b c`
-volumes: [./a:/b:typo]
+volumes: [./a:/b:/c]
 volumes: [./a:relative]
 ports: ["8000-9000:80"]
 cpus: -1

@@ -17,7 +17,7 @@ from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.lookup import find
 from meshswarm.api.docker.query import object_version, out_of_sequence, rpc_error
 from meshswarm.api.docker.replies import head, list_reply, reply
-from meshswarm.api.docker.specs.names import TEMPLATING, file_id
+from meshswarm.api.docker.specs.names import file_id
 from meshswarm.api.docker.specs.shape import DRIVER
 from meshswarm.api.exchange import MAX_BODY_BYTES
 from meshswarm.client import Client
@@ -26,7 +26,7 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.formats import file_templates
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, Secret
+from meshswarm.model.file import TEMPLATING, FileKind, Secret
 from meshswarm.store.commands import PutConfig, PutSecret
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
 from meshswarm.store.topics.docker_objects import ReleaseFile

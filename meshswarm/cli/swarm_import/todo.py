@@ -33,7 +33,7 @@ def of_cluster(swarm: SwarmObjects) -> Iterator[str]:
 
 def _remarks(spec: Json) -> str:
     is_template = bool((spec.get("Templating") or {}).get("Name"))
-    return " It is a template in Swarm; store the finished text." if is_template else ""
+    return " It is a template: add `template_driver: golang` to the file." if is_template else ""
 
 
 def of_service(swarm: SwarmObjects, service: Json) -> Iterator[str]:

@@ -135,8 +135,8 @@ DEPLOY: Rows = (
     ),
     yes(
         "placement.preferences.*.spread",
-        written(placements.spread_key),
-        "node.labels.zone: spread tasks evenly over the values of this label",
+        text,
+        "node.labels.zone or node.id: spread tasks evenly over its values",
     ),
     yes(
         "placement.max_replicas_per_node",

@@ -1,7 +1,7 @@
 """The attributes of objects that outlive tasks: volumes, networks, configs and secrets."""
 
 from meshswarm.compose.attributes import value_types
-from meshswarm.compose.attributes.notation import Rows, ignored, later, refused, under, yes
+from meshswarm.compose.attributes.notation import Rows, ignored, refused, under, yes
 from meshswarm.compose.attributes.value_types import text, written
 from meshswarm.compose.convert import files, networks
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
@@ -109,7 +109,12 @@ DEFINITION: Rows = (
         empty_is_unset=True,
     ),
     yes("labels", value_types.labels, "Labels"),
-    *later("template_driver", "templates come with a later release; remove it", text),
+    yes(
+        "template_driver",
+        written(files.template_driver),
+        "golang: the content is a template, which is filled in for each task",
+        empty_is_unset=True,
+    ),
 )
 
 CONFIG: Rows = (

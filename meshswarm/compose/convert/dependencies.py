@@ -7,6 +7,7 @@ from attrs import evolve, frozen
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, section, text
 from meshswarm.compose.convert.profiles import profiles_of
+from meshswarm.model.cron_labels import is_cron_job
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.service import RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
 
@@ -148,6 +149,8 @@ def in_order(
     found = dict(specs)
     for key in sorted(waited):
         for wait in waited[key]:
+            if is_cron_job(specs[wait.key]):
+                continue  # nothing waits for it, see `cron_services`
             if wait.condition is Condition.HEALTHY:
                 _must_have_health(wait, sections[wait.key], specs[wait.key])
             elif wait.condition is Condition.COMPLETED:

@@ -17,7 +17,8 @@ from meshswarm.compose.attributes.value_types import applied, section, text
 from meshswarm.compose.convert import image_builds
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source.assembly import Read
-from meshswarm.model.file import FileKind, FileUse, Reload
+from meshswarm.formats import file_templates
+from meshswarm.model.file import TEMPLATING, FileKind, FileUse, Reload
 from meshswarm.model.service import RuntimeKind
 
 MAX_BYTES = {FileKind.CONFIG: 1_000_000, FileKind.SECRET: 500_000}
@@ -51,6 +52,8 @@ class Definitions:
     names: Mapping[str, str]
     """The full names by the names in the file, including external ones."""
     contents: tuple[Content, ...]
+    templates: frozenset[str] = frozenset()
+    """The names in the file of those that have a `template_driver`."""
 
 
 # --- shapes -----------------------------------------------------------------------------------
@@ -106,6 +109,13 @@ def full_name(text: str) -> str:
     return text
 
 
+def template_driver(text: str) -> str:
+    """Return the name of the driver, if it is the only one that Docker has."""
+    if text != "golang":
+        raise NotRunnable(f"there is no template driver `{text:.40}`, only golang")
+    return text
+
+
 # --- definitions ------------------------------------------------------------------------------
 
 
@@ -151,9 +161,22 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
             defined.at(given[0]).cannot_run(
                 f"has {len(data)} bytes; a {kind.value} has at most {MAX_BYTES[kind]}"
             )
-        labels = defined.get("labels", {})
+        labels = defined.get("labels", {}) | _templating(defined, data or b"")
         contents.append(Content(kind=kind, name=name, data=data or b"", labels=labels))
-    return Definitions(kind=kind, names=names, contents=tuple(contents))
+    templates = frozenset(key for key, one in sections.items() if one.get("template_driver"))
+    return Definitions(kind=kind, names=names, contents=tuple(contents), templates=templates)
+
+
+def _templating(defined: Section, data: bytes) -> dict[str, str]:
+    """Return the label of a template, after checking its actions; nothing for other contents."""
+    driver: str | None = defined.get("template_driver")
+    if driver is None:
+        return {}
+    try:
+        file_templates.check(data)
+    except file_templates.BadTemplate as error:
+        defined.at("template_driver").cannot_run(str(error))
+    return {TEMPLATING: driver}
 
 
 def _used(kind: FileKind, root: Section) -> set[str]:
@@ -258,6 +281,7 @@ def _use(
         uid=long.get("uid"),
         gid=long.get("gid"),
         mode=long.get("mode"),
+        is_template=key in defined.templates,
     )
 
 

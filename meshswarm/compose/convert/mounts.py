@@ -111,10 +111,9 @@ def _short(cursor: Cursor) -> Mount:
         raise Unfit(f"`{text:.80}` is not a mount; write [SOURCE:]TARGET[:OPTIONS]")
     if len(parts) == 1:
         return Mount(kind=MountKind.VOLUME, target=target(text))
-    options = parts[2].split(",") if len(parts) == 3 else []
     is_bind = parts[0][0] in "./~"
+    options = _options(cursor, parts[2].split(",") if len(parts) == 3 else [], is_bind=is_bind)
     read_only = "ro" in options
-    _check_options(options, is_bind=is_bind)
     return Mount(
         kind=MountKind.BIND if is_bind else MountKind.VOLUME,
         source=host_path(cursor, parts[0]) if is_bind else parts[0],
@@ -136,16 +135,26 @@ def _is_made(source: str, *, read_only: bool) -> bool:
     return source.startswith("/") and not read_only
 
 
-def _check_options(options: list[str], *, is_bind: bool) -> None:
-    for option in options:
+def _options(cursor: Cursor, written: list[str], *, is_bind: bool) -> list[str]:
+    """Return the options that apply. Compose ignores the others; here they get a warning."""
+    options: list[str] = []
+    for option in filter(None, written):
         if option.startswith("/"):
             raise NotRunnable(f"`{option:.40}` is a third path; write [SOURCE:]TARGET[:OPTIONS]")
         if option not in _OPTIONS and option not in _NO_EFFECT:
-            raise NotRunnable(f"there is no option `{option:.40}`, only {', '.join(_OPTIONS)}")
-        if is_bind and option == "nocopy":
-            raise NotRunnable("`nocopy` is for named volumes, not for paths of the host")
-        if not is_bind and option in PROPAGATIONS:
-            raise NotRunnable(f"`{option}` is for paths of the host, not for named volumes")
+            access = "" if "ro" in written else ", and the mount is writable"
+            cursor.warn(
+                f"`{option:.40}` has no effect{access}: the options are {', '.join(_OPTIONS)}"
+            )
+        elif is_bind and option == "nocopy":
+            cursor.warn(
+                "`nocopy` has no effect: it is for named volumes, not for paths of the host"
+            )
+        elif not is_bind and option in PROPAGATIONS:
+            cursor.warn(f"`{option}` has no effect: it is for paths of the host, not for volumes")
+        else:
+            options.append(option)
+    return options
 
 
 def _long(cursor: Cursor) -> Mount | None:
@@ -158,9 +167,12 @@ def _long(cursor: Cursor) -> Mount | None:
     kind, where = long.get("type"), long.get("target")
     for key, only in KINDS.items():
         if key in long.places and only is not kind:
-            long.at(key).cannot_run(f"is for `type: {key}`, and this is `type: {kind.value}`")
+            long.at(key).warn(f"has no effect: it is for `type: {key}`, not `type: {kind.value}`")
     source = _source(long, kind)
-    bind, volume, tmpfs = (long.get(key) for key in ("bind", "volume", "tmpfs"))
+    bind, volume, tmpfs, image = (
+        long.get(key) if KINDS[key] is kind else None
+        for key in ("bind", "volume", "tmpfs", "image")
+    )
     return Mount(
         kind=kind,
         target=where,
@@ -172,7 +184,7 @@ def _long(cursor: Cursor) -> Mount | None:
         no_copy=_of(volume, "nocopy", False),
         size_bytes=_of(tmpfs, "size", 0),
         mode=_of(tmpfs, "mode", None),
-        subpath=_of(volume or long.get("image"), "subpath", ""),
+        subpath=_of(volume or image, "subpath", ""),
         recursive=_of(bind, "recursive", "enabled"),
         labels=_labels(volume, source),
     )

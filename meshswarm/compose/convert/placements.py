@@ -91,18 +91,19 @@ def placement_of(
     extension: Section | None = own.get("placement") if own else None
     defaults = Placement()
     preferences = placed.get("preferences", ()) if placed else ()
+    spread_over = tuple(key for one in preferences if (key := _preference(one)) is not None)
     if extension and "max_skew" in extension.places:
         mode: Mode = deploy.get("mode", Mode.REPLICATED)
         if mode.is_global:
             extension.at("max_skew").fault("a global service has one task on every node")
-        elif not preferences and not (placed and placed.is_wrong("preferences")):
+        elif not spread_over and not (placed and placed.is_wrong("preferences")):
             extension.at("max_skew").fault(
                 "needs a label to go by, as in `deploy.placement: {preferences: "
                 "[{spread: node.labels.zone}]}`"
             )
     return Placement(
         strategy=extension.get("strategy", defaults.strategy) if extension else defaults.strategy,
-        spread_over=tuple(key for one in preferences if (key := _preference(one)) is not None),
+        spread_over=spread_over,
         max_skew=extension.get("max_skew", 0) if extension else 0,
         max_replicas_per_node=placed.get("max_replicas_per_node", 0) if placed else 0,
         affinities=(
@@ -116,7 +117,11 @@ def _preference(one: Section) -> str | None:
     if "spread" not in one.places:
         one.cursor.cannot_run("needs a `spread`: it is the only preference there is")
     key: str | None = one.get("spread")
-    return key
+    try:
+        return None if key is None else placement_text.spread_key(key)
+    except ValueError as error:  # Swarm accepts and ignores it
+        one.at("spread").warn(f"has no effect: {error}")
+        return None
 
 
 def _affinities(

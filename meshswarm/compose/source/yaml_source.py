@@ -215,6 +215,7 @@ def decode(data: bytes, report: FileReport) -> str | None:
         )
         report.fault(line, "", what)
         return None
+    report.report.note_text(report.file, text)
     return text
 
 

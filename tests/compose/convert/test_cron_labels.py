@@ -63,3 +63,27 @@ def test_a_label_that_cannot_be_followed_is_a_fault_with_its_line(schedule, more
     (fault,) = error.value.details
     assert fault.startswith("compose.yml:4: services.a.deploy.labels: swarm.cronjob.")
     assert words in fault
+
+
+CRON = "deploy: {labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: '@daily'}}"
+
+
+@pytest.mark.parametrize("condition", ["started", "healthy", "completed_successfully"])
+def test_nothing_waits_for_a_scheduled_service(condition):
+    waits = f"{{cron: {{condition: service_{condition}}}, db: {{condition: service_started}}}}"
+    found = loaded(
+        f"""services:
+          db: {{image: x}}
+          cron: {{image: x, restart: always, {CRON}}}
+          web: {{image: x, depends_on: {waits}}}
+          other: {{image: x, depends_on: [cron], {CRON}}}"""
+    )
+    specs = (*found.spec.services, *(job.service for job in found.spec.jobs))
+    waited = [(spec.name, one.service) for spec in specs for one in spec.depends_on]
+    assert [("p_web", "p_db")] == waited
+    assert "does not wait for p_cron, which its labels run on a schedule" in found.warnings[0]
+
+
+def test_a_scheduled_service_has_no_network_to_share():
+    with pytest.raises(Invalid, match="cannot share a namespace with p_b"):
+        loaded(in_service("network_mode: service:b") + f"  b: {{image: x, {CRON}}}")

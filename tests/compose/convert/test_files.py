@@ -8,7 +8,7 @@ import pytest
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid
-from meshswarm.model.file import FileKind, FileUse, Reload
+from meshswarm.model.file import TEMPLATING, FileKind, FileUse, Reload
 from tests.compose.loading import loaded
 
 FILES: dict[str, str | bytes] = {"app.conf": "a=1", "password": b"\x00pass"}
@@ -140,7 +140,8 @@ def test_what_a_service_says_wrong(service: str, said: str) -> None:
         ("{file: app.conf, content: x}", "has more than one, and needs just one, of file"),
         ("{external: true, file: app.conf}", "an external one is not made here"),
         ("{content: x, name: a/b}", "`a/b` is not a valid name"),
-        ("{content: x, template_driver: golang}", "not supported yet"),
+        ("{content: x, template_driver: jinja}", "no template driver `jinja`, only golang"),
+        ("{content: '{{ range . }}', template_driver: golang}", "line 1 of the template"),
         ("{content: x, driver: vault}", "not supported: the cluster itself keeps it"),
         (f"{{content: {'x' * 1_000_001}}}", "has 1000001 bytes; a config has at most 1000000"),
     ],
@@ -148,3 +149,15 @@ def test_what_a_service_says_wrong(service: str, said: str) -> None:
 def test_what_a_definition_says_wrong(defined: str, said: str) -> None:
     reported = faults("configs: [c]", f"configs:\n  c: {defined}\n")
     assert any(said in fault for fault in reported), reported
+
+
+def test_a_template_is_marked_for_the_node_and_for_dockers_api() -> None:
+    found = of(
+        "configs: [filled, plain]\nsecrets: [given]",
+        "configs: {filled: {content: '{{ env \"A\" }}', template_driver: golang},"
+        " plain: {content: '{{ if }}'}}\n"
+        "secrets: {given: {external: true, template_driver: golang}}",
+    )
+    uses = found.spec.services[0].task.files
+    assert {"p_filled", "given"} == {use.source for use in uses if use.is_template}
+    assert [{TEMPLATING: "golang"}, {}] == [file.labels for file in found.files]

@@ -1,5 +1,7 @@
 """Mounts that mean something else than they seem to give a warning."""
 
+import pytest
+
 from tests.compose.loading import in_service, loaded
 
 
@@ -23,3 +25,21 @@ def test_a_volume_that_binds_a_relative_path_needs_the_folder_on_the_nodes() -> 
         "sub/a.yml:1: volumes.v.driver_opts.device: each node that runs the service must have "
         "/project/sub/d: the folder is not sent"
     )
+
+
+@pytest.mark.parametrize(
+    ("written", "meant", "warning"),
+    [
+        ("/a:/b:readonly", "/a:/b", "`readonly` has no effect, and the mount is writable"),
+        ("'/a:/b:ro,U'", "/a:/b:ro", "`U` has no effect: the options are ro, rw"),
+        ("/a:/b:nocopy", "/a:/b", "`nocopy` has no effect"),
+        ("v:/b:rslave", "v:/b", "`rslave` has no effect"),
+        ("{type: volume, source: v, target: /b, tmpfs: {size: 1}}", "v:/b", "tmpfs: has no effect"),
+    ],
+)
+def test_an_option_that_compose_ignores_is_left_out_with_a_warning(written, meant, warning):
+    found, plain = (
+        loaded(in_service(f"volumes: [{one}]") + "volumes: {v: }") for one in (written, meant)
+    )
+    assert plain.spec == found.spec
+    assert [True] == [warning in line for line in found.warnings]

@@ -13,7 +13,7 @@ from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.specs import names, templates
 from meshswarm.api.docker.specs.findings import Findings
 from meshswarm.api.docker.specs.shape import GRACE_PERIOD_NS, SECOND
-from meshswarm.model.file import FOLDERS, FileUse
+from meshswarm.model.file import FOLDERS, TEMPLATING, FileUse
 from meshswarm.model.service import HealthCheck, RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.view import View
@@ -260,5 +260,5 @@ def _files(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> I
                 uid=int(owners[0]),
                 gid=int(owners[1]),
                 mode=file.get("Mode", 0o444) & 0o7777,
-                is_template=row is not None and names.TEMPLATING in row.labels,
+                is_template=row is not None and TEMPLATING in row.labels,
             )

@@ -8,9 +8,6 @@ from meshswarm.ids import digest_id
 from meshswarm.model.file import FileKind
 from meshswarm.store.view import View
 
-TEMPLATING = "io.meshswarm.templating"
-"""The label that keeps the name of a file's `Spec.Templating`. Docker's clients do not see it."""
-
 STACK_LABEL = "com.docker.stack.namespace"
 
 SAME_OPTIONS = {
