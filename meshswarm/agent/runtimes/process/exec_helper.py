@@ -34,7 +34,8 @@ def main(descriptor: int) -> int:
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     try:
         if request["kind"] != "run":
-            import tarfile  # noqa: F401 -- before changing to a user who may be unable to read it
+            # Import before changing to a user who may be unable to read the modules.
+            import meshswarm.formats.copied_files  # noqa: F401
         become(request["launch"])
         os.chdir(request["launch"]["working_dir"])
         match request["kind"]:
@@ -70,7 +71,7 @@ def read(path: str) -> None:
     """Write an archive of the path to stdout."""
     import tarfile
 
-    os.stat(path)
+    os.lstat(path)
     root = os.path.basename(os.path.abspath(path)) or "."
     with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
         archive.add(path, arcname=root)
@@ -79,12 +80,17 @@ def read(path: str) -> None:
 def write(path: str) -> None:
     """Unpack the archive from stdin."""
     import tarfile
+    from pathlib import Path
+
+    from meshswarm.formats.copied_files import extract
 
     if not os.path.isdir(path):
         raise NotADirectoryError(20, "not a directory", path)
     try:
         with tarfile.open(fileobj=sys.stdin.buffer, mode="r|") as archive:
-            archive.extractall(path, filter="data")
+            for member in archive:
+                if not extract(archive, member, Path(path)):
+                    print(f"{member.name} is a device, and is left out", file=sys.stderr)
     except tarfile.TarError as error:
         raise OSError(f"not an archive that can be unpacked: {error}") from error
 
