@@ -225,10 +225,9 @@ class Agent:
         """Return the way to a node's agent. Raises `Unavailable`."""
         return await self.session.reach(node_id)
 
-    async def leave(self) -> None:
-        """Take this node out of the cluster. Its tasks move first. Raises the cluster's refusal, or
-        `Unavailable` if no manager took the request."""
-        await self.session.leave()
+    async def leave(self) -> list[str]:
+        """Take this node out of the cluster, as `Session.leave` does. Its tasks move first."""
+        return await self.session.leave()
 
     async def _note_contact(self) -> None:
         """Keep noting the last contact for the next process, while a task with `stop_after` runs
@@ -249,8 +248,13 @@ class Agent:
         try:
             async with asyncio.timeout(timeout_s):
                 await self.supervisor.end_all()
+                # The regular sweep would come too late. Only the real Docker runtime has networks.
+                if sweep := getattr(self.runtimes.get(RuntimeKind.DOCKER), "sweep_networks", None):
+                    await sweep()
         except TimeoutError:
             log.warning("%d tasks do not stop, and are left alone", len(self.records))
+        except RuntimeFailure as failure:
+            log.warning("cannot remove the networks of the tasks: %s", failure.message)
         if self.traffic is not None:
             await self.traffic.leave()
 

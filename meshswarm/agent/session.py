@@ -49,6 +49,7 @@ background all the time. A round over lost managers must end before this node co
 
 PROPOSE_TIMEOUT_S = 10.0
 FETCH_TIMEOUT_S = 10.0
+KEPT_TIMEOUT_S = 3.0
 
 DECODE_AT_ONCE = 8 * 1024
 """How many bytes of assignments the event loop decodes itself, in about a millisecond. Larger
@@ -194,9 +195,19 @@ class Session:
             await self._propose_elsewhere(command)
         self._lease.extended(restart_ms)
 
-    async def leave(self) -> None:
-        """Take this node out of the cluster. Raises the cluster's refusal, or `Unavailable`."""
+    async def leave(self) -> list[str]:
+        """Take this node out of the cluster. Raises the cluster's refusal, or `Unavailable`.
+
+        Returns a sentence for each task whose data keeps the node from leaving.
+        """
+        kept: list[str] = []
+        try:  # first, because a manager that leaves starts again as a worker
+            reply = await self.link.call(Lane.DATA, "session.kept", timeout_s=KEPT_TIMEOUT_S)
+            kept = codec.structure(reply.body, list[str])
+        except MeshswarmError as error:  # as from a manager of an earlier release
+            log.info("no manager says which tasks keep this node: %s", error.message)
         await self.propose(RemoveMember(member_id=self._identity.node_id, force=True))
+        return kept
 
     async def _propose_elsewhere(self, command: Command) -> None:
         """Propose to another manager than the one that serves this node. A node that has just

@@ -21,6 +21,9 @@ log = logging.getLogger("meshswarm.node")
 
 REQUEST, ANSWER = "leave", "leave-answer"
 
+_KEPT = "kept"
+"""The key of an answer that accepts the request, but says why the node has to stay for now."""
+
 LOOK_S = 1.0
 """How often the node looks for a request."""
 
@@ -34,10 +37,10 @@ ANSWER_S = 15.0
 @frozen
 class LeaveRequests:
     """The requests to the node with this data directory. `leave` takes the node out of the cluster,
-    and raises `MeshswarmError` if that is refused."""
+    and raises `MeshswarmError` if that is refused. It returns why the node has to stay for now."""
 
     directory: Path
-    leave: Callable[[], Awaitable[None]]
+    leave: Callable[[], Awaitable[list[str] | None]]
 
     async def run(self) -> None:
         """Answer until cancelled. Requests from before the start do not count: whoever made them
@@ -50,12 +53,11 @@ class LeaveRequests:
 
     async def _answer(self) -> None:
         log.info("this node is asked to leave the cluster")
-        refusal: MeshswarmError | None = None
         try:
-            await self.leave()
+            kept = await self.leave()
+            answer = codec.dumps({_KEPT: kept} if kept else None)
         except MeshswarmError as error:
-            refusal = error
-        answer = codec.dumps(None if refusal is None else to_wire(refusal))
+            answer = codec.dumps(to_wire(error))
         try:
             await asyncio.to_thread(replace_file, self.directory / ANSWER, answer)
         except OSError as error:
@@ -71,8 +73,10 @@ def _taken(directory: Path) -> bool:
     return True
 
 
-def ask_to_leave(directory: Path, name: str, timeout_s: float, *, wait: bool) -> None:
+def ask_to_leave(directory: Path, name: str, timeout_s: float, *, wait: bool) -> list[str]:
     """Ask the node `name` with this data directory to leave, and wait until its process ends.
+
+    If the data of tasks keeps the node, return a sentence for each of them, without waiting.
 
     :raises NotFound: if the node does not run.
     :raises Unavailable: if the node does not answer.
@@ -89,7 +93,7 @@ def ask_to_leave(directory: Path, name: str, timeout_s: float, *, wait: bool) ->
         answer.unlink(missing_ok=True)
         request.touch(mode=0o600)
         answered = _until(answer.exists, min(deadline, time.monotonic() + ANSWER_S))
-        refusal = codec.loads(answer.read_bytes()) if answered else None
+        said = codec.loads(answer.read_bytes()) if answered else None
     except OSError as error:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(directory)) from error
     finally:
@@ -97,10 +101,13 @@ def ask_to_leave(directory: Path, name: str, timeout_s: float, *, wait: bool) ->
         answer.unlink(missing_ok=True)
     if not answered:
         raise Unavailable(f"{name} does not answer", where=str(directory), hint=elsewhere)
-    if refusal is not None:
-        raise from_wire(refusal)
+    if isinstance(said, dict) and _KEPT in said:
+        return [str(line) for line in said[_KEPT]]
+    if said is not None:
+        raise from_wire(said)
     if wait and not _until(lambda: _process(directory) != process, deadline):
         raise WaitTimedOut(f"{name} has not left after {timeout_s:g} s, and goes on")
+    return []
 
 
 def _until(is_so: Callable[[], bool], deadline: float) -> bool:

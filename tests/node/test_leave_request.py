@@ -26,7 +26,7 @@ async def asked(data_dir, leave, timeout_s=10.0):
         node = group.create_task(LeaveRequests(data_dir, leave).run(), name="node")
         await until(lambda: not (data_dir / REQUEST).exists())
         try:
-            await asyncio.to_thread(ask_to_leave, data_dir, "n1", timeout_s, wait=True)
+            return await asyncio.to_thread(ask_to_leave, data_dir, "n1", timeout_s, wait=True)
         finally:
             node.cancel()
 
@@ -37,6 +37,13 @@ async def test_a_node_leaves_and_the_command_waits_for_its_end(data_dir):
 
     await asked(data_dir, leave)
     assert [] == list(data_dir.iterdir())
+
+
+async def test_the_command_does_not_wait_for_a_node_that_a_volume_keeps(data_dir):
+    async def leave():
+        return ["n1 stays"]
+
+    assert ["n1 stays"] == await asked(data_dir, leave)
 
 
 async def test_the_refusal_of_the_cluster_reaches_the_command(data_dir):

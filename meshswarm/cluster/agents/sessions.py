@@ -23,6 +23,7 @@ from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.keys.registry_logins import RegistryLogins
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, Version
@@ -41,6 +42,7 @@ log = logging.getLogger("meshswarm.sessions")
 OPEN, BEAT, BEAT_ACK, PROBE = "session.open", "session.beat", "session.beat_ack", "session.probe"
 HEARD, HEARD_ACK, ASK = "heard", "heard.ack", "heard.ask"
 FILE = "session.file"
+KEPT = "session.kept"
 LIVES = "session.lives"
 REMOVAL = "session.removal"
 
@@ -104,6 +106,7 @@ class AgentSessions:
         self._logins = RegistryLogins(endpoint, lambda: driver.feed.view, encryption, managers)
         endpoint.on_stream(OPEN, self._serve, roles=NODES)
         endpoint.on_call(FILE, self._give, roles=NODES)
+        endpoint.on_call(KEPT, self._why_kept, roles=NODES)
         endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
         endpoint.on_call(REMOVAL, self._confirm_removal, roles={PeerRole.REMOVED})
         endpoint.on_notify(BEAT, self._on_heartbeat)
@@ -323,6 +326,10 @@ class AgentSessions:
         if member is None or not member.is_removed:
             raise Unavailable("this manager does not know of the removal")
         return Reply(self._epoch())
+
+    async def _why_kept(self, request: Request) -> Reply:
+        """Return a sentence for each task that would keep the requesting node from leaving."""
+        return Reply(why_node_stays(self._driver.feed.view, request.peer.id))
 
     async def _give(self, request: Request) -> Reply:
         """Return the content of a config or secret, if a task of the requesting node uses it."""

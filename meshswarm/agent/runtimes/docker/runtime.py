@@ -164,6 +164,10 @@ class DockerRuntime:
             self._engine.close()
             self.registries.close()
 
+    async def sweep_networks(self) -> None:
+        """Remove the cluster's networks that no container needs."""
+        await self._networks.sweep()
+
     def guard_pulls(self, require_space: Callable[[str], Awaitable[None]]) -> None:
         """Let `require_space` refuse each pull, by raising `DiskLow`."""
         self._images.require_space = require_space

@@ -1,0 +1,51 @@
+"""Find the tasks that cannot leave a node until a user moves their data, and say how to do that."""
+
+from meshswarm.control.nodes.drain import goes_by_ms
+from meshswarm.control.volumes.homes import forget_command
+from meshswarm.control.volumes.host_volumes import held_by, is_lost
+from meshswarm.ids import NodeId
+from meshswarm.model.task import Task
+from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
+from meshswarm.store.view import View
+
+MOST_NAMED = 20
+"""How many tasks of a node are described."""
+
+
+def is_kept(view: View, task: Task) -> bool:
+    """Return whether the task's data keeps it on its node, however long a drain waits.
+
+    Global tasks and those of jobs end by themselves, and so does a task with a drain deadline or
+    with volumes that are being moved.
+    """
+    service, node_id = view.services.get(task.service_id), task.node_id
+    if service is None or node_id is None or not task.is_live or not task.slot:
+        return False
+    if service.spec.mode.is_job or goes_by_ms(view, task) is not None:
+        return False
+    volumes = held_by(view, task)
+    return bool(volumes) and not any(transfer_using(view, node_id, one) for one in volumes)
+
+
+def way_off(view: View, task: Task) -> str:
+    """Return the command that lets a kept task leave its node."""
+    assert task.node_id is not None, "a kept task has a node"
+    volumes, node = held_by(view, task), name_of(view, task.node_id)
+    named = [one for one in volumes if one not in view.held_volumes]  # slots stand for unnamed ones
+    is_down = is_lost(view, task.node_id)
+    if is_down or not named:
+        force = "" if is_down else " --force"
+        return f"to give the data up: {forget_command(view, volumes, (task.node_id,))}{force}"
+    if paths := [one for one in named if one.startswith("/")]:
+        return f"copy {paths[0]} to another node, as `meshswarm help volumes` says"
+    return f"meshswarm volume move {named[0]} --from {node} --to NODE"
+
+
+def why_node_stays(view: View, node_id: NodeId) -> list[str]:
+    """Return a sentence for each task that keeps the node from leaving the cluster."""
+    kept = (task for task in view.tasks_on(node_id) if is_kept(view, task))
+    return [
+        f"{name_of(view, node_id)} stays as long as {task.service_name}.{task.slot} has its "
+        f"volumes there; {way_off(view, task)}"
+        for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]
+    ]
