@@ -155,7 +155,8 @@ def decoded(raw: bytes) -> str:
 
 def _text_of(file: Path, hint: str) -> str:
     try:
-        raw = file.read_bytes()
+        with file.open("rb") as opened:
+            raw = opened.read(FILE_BYTES_MAX + 1)
     except (FileNotFoundError, NotADirectoryError) as error:
         raise NotFound("no such file", where=str(file), hint=hint) from error
     except PermissionError as error:
