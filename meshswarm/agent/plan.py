@@ -116,7 +116,7 @@ def heard(record: TaskRecord, silence: Silence | None) -> TaskRecord:
     status = record.status
     waits = TaskState.PREPARING <= status.state <= TaskState.STARTING
     if silence is not None and waits and record.is_wanted:
-        message = silence.message[: statuses.MAX_MESSAGE]
+        message = statuses.message_of(silence.message)
         status = evolve(status, reason=Reason.RUNTIME_UNAVAILABLE, message=message)
     elif record.trouble is None and waits and status.reason is Reason.RUNTIME_UNAVAILABLE:
         status = evolve(status, reason=Reason.NONE, message="")
@@ -130,7 +130,9 @@ def pulled(record: TaskRecord, image: str) -> TaskRecord:
     """
     status = record.status
     if image and status.state is TaskState.PREPARING:
-        message = image if " " in image else f"the image {image} is being pulled"
+        message = statuses.message_of(
+            image if " " in image else f"the image {image} is being pulled"
+        )
         return evolve(record, status=evolve(status, reason=Reason.PULLING_IMAGE, message=message))
     if not image and status.reason is Reason.PULLING_IMAGE:
         return evolve(record, status=evolve(status, reason=Reason.NONE, message=""))
@@ -257,7 +259,7 @@ def _while_silent(record: TaskRecord, now_ms: int) -> Step:
         return Report(
             status=statuses.terminal(record, TaskState.FAILED, reason, waited, None, now_ms)
         )
-    status = evolve(record.status, reason=reason, message=message[: statuses.MAX_MESSAGE])
+    status = evolve(record.status, reason=reason, message=statuses.message_of(message))
     return Wait(until_ms=give_up_at_ms) if status == record.status else Report(status=status)
 
 
@@ -330,7 +332,7 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
         record = evolve(record, files=None)  # some files may be in place and others not
     began_ms = now_ms - failure.lasted_ms
     trouble = record.trouble or Trouble(since_ms=began_ms, count=0, retry_at_ms=now_ms)
-    message = failure.message[: statuses.MAX_MESSAGE]
+    message = statuses.message_of(failure.message)
     # A single long failure may come from a slow engine, so the step is tried again.
     tried = trouble.count > 0 or record.silence is not None or failure.lasted_ms < PATIENCE_MS
     hopeless = failure.reason not in _PASSING or (

@@ -98,7 +98,7 @@ def _start(record: TaskRecord, records: Records, now_ms: int) -> Step:
         if record.status.state < TaskState.STARTING:
             return Report(status=TaskStatus(state=TaskState.STARTING, since_ms=now_ms))
         if record.held is not None and record.held.before_start:
-            status = evolve(record.status, message=record.held.before_start[: statuses.MAX_MESSAGE])
+            status = evolve(record.status, message=statuses.message_of(record.held.before_start))
             return Wait() if status == record.status else Report(status=status)
         return Start()
     reason, message = held_back

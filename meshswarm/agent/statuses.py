@@ -3,11 +3,20 @@
 from attrs import evolve
 
 from meshswarm.agent.task_record import Held, TaskRecord
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
 from meshswarm.network.endpoints import open_ports
 
 MAX_MESSAGE = 1_000
 """How many characters a status message has at most; a longer one is cut."""
+
+
+def message_of(text: str) -> str:
+    """Return a text as the message of a status: one short line without control characters.
+
+    Containers write parts of such texts, and the message reaches terminals and alerts.
+    """
+    return plain_line(text)[:MAX_MESSAGE].rstrip()
 
 
 def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
@@ -17,7 +26,7 @@ def running(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
     status = TaskStatus(
         state=TaskState.RUNNING,
         reason=reasons.get(health, Reason.NONE),
-        message=message or _warning(record, held),
+        message=message_of(message or _warning(record, held)),
         since_ms=record.status.since_ms,
         runtime_id=held.runtime_id,
         health=health,
@@ -43,7 +52,7 @@ def _warning(record: TaskRecord, held: Held) -> str:
     """
     before = record.status
     has_said = before.state is TaskState.RUNNING and before.reason is Reason.NONE
-    return (held.warning or (before.message if has_said else ""))[:MAX_MESSAGE]
+    return held.warning or (before.message if has_said else "")
 
 
 def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
@@ -126,7 +135,7 @@ def terminal(
         record.status,
         state=state,
         reason=reason,
-        message=message[:MAX_MESSAGE],
+        message=message_of(message),
         since_ms=now_ms,
         runtime_id=held.runtime_id if held else record.status.runtime_id,
         exit_code=held.exit.code if held and held.exit else None,
@@ -147,8 +156,8 @@ def verdict(record: TaskRecord, held: Held) -> tuple[Health, str]:
     """
     failing = ""
     if held.health is Health.UNHEALTHY:
-        said = held.health_message or "no output"
-        failing = f"its health check failed: {said}"[:MAX_MESSAGE]
+        said = plain_line(held.health_message) or "no output"
+        failing = f"its health check failed: {said}"
     if record.assignment is None or not record.assignment.spec.probes:
         return held.health, failing
     probed = record.probed

@@ -404,7 +404,7 @@ class Supervisor:
         record = self._records.get(task_id)
         if record is None or record.status.state.is_terminal:
             return
-        message = in_words(error)[: statuses.MAX_MESSAGE]
+        message = statuses.message_of(in_words(error))
         record = evolve(record, status=evolve(record.status, message=message))
         self._records[task_id] = record
         self._say(task_id, record.status)

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.nodes.events import FORGOT, LEADER
 from meshswarm.control.nodes.lost_tasks import why_lost
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
@@ -69,7 +70,7 @@ class Event:
         """Return the event with its place and reason."""
         where = f" on {self.node}" if self.node and self.kind in ("task", "endpoint") else ""
         why = self.message.removeprefix(f"{self.event}, ") or self.reason.replace("_", " ")
-        return f"{self.event}{where}" + (f": {why}" if why else "")
+        return f"{self.event}{where}" + (f": {plain_line(why)}" if why else "")
 
     def __str__(self) -> str:
         return f"{instant(self.at_ms) or '-':24}  {self.kind:8}  {self.name:24}  {self.words}"

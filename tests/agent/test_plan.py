@@ -150,7 +150,7 @@ def test_an_unhealthy_task_is_stopped_and_has_failed() -> None:
     toy = running()
     held = toy.records[T1].held
     assert held is not None
-    unwell = evolve(held, health=Health.UNHEALTHY, health_message="no answer")
+    unwell = evolve(held, health=Health.UNHEALTHY, health_message="\x1b[31mno\r\nanswer\x07")
     toy.records[T1] = plan.seen(toy.records[T1], unwell)
     toy.settle()
     assert ["running", "Stop", "failed"] == toy.did()[5:]

@@ -8,6 +8,7 @@ from meshswarm.api.docker.specs.names import network_id
 from meshswarm.api.docker.specs.wording import reworded
 from meshswarm.api.docker.specs.writing import docker_spec, labels_of, port_config
 from meshswarm.api.docker.task_rows import is_stranded, state_of
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.addresses import PREFIX
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import RolloutPhase
@@ -105,4 +106,5 @@ def _update_status(view: View, service: Service) -> Json | None:
     state, usual = UPDATE_STATES[rollout.phase]
     ended = {} if rollout.is_under_way else {"CompletedAt": time_text(rollout.since_ms)}
     began = time_text(rollout.started_at_ms)
-    return {"State": state, "StartedAt": began, **ended, "Message": rollout.message or usual}
+    message = plain_line(rollout.message) or usual
+    return {"State": state, "StartedAt": began, **ended, "Message": message}

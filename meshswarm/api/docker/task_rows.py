@@ -14,6 +14,7 @@ from meshswarm.api.docker.replies import encoded, time_text
 from meshswarm.api.docker.specs.wording import reworded
 from meshswarm.api.docker.specs.writing import task_template
 from meshswarm.api.docker.swarm_networks import SwarmNetwork, attached_network, network_of
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import PREFIX
 from meshswarm.model.node import NodeState
@@ -146,10 +147,10 @@ class TaskWriter:
 
 
 def _status(task: Task, shared: _Shared) -> str:
-    status, state = task.status, state_of(task)
-    text = f'"State":"{state}","Message":{quoted(status.message or state)}'
+    status, state, message = task.status, state_of(task), plain_line(task.status.message)
+    text = f'"State":"{state}","Message":{quoted(message or state)}'
     if status.state in _ERRORS or status.reason is Reason.NO_SUITABLE_NODE:
-        text += f',"Err":{quoted(status.message)}'
+        text += f',"Err":{quoted(message)}'
     if status.runtime_id:
         container = f'"ContainerID":{quoted(status.runtime_id)},"PID":0'
         text += f',"ContainerStatus":{{{container},"ExitCode":{status.exit_code or 0}}}'

@@ -277,6 +277,14 @@ def test_a_new_receiver_learns_what_fires_and_the_last_one_takes_all_rows_along(
     assert (Map(), Map()) == (cluster.view.alerts, cluster.view.notifications)
 
 
+def test_no_control_character_reaches_a_receiver():
+    cluster = Cluster()
+    cluster.look(view([evolve(DOWN, message="\x1b]0;TITLE\x07\x1b[2J")]))
+    document = json.loads(notification_json("prod", queue_of(cluster.view, "chat")[0]))
+    assert "node b is lost: TITLE" == document["alerts"][0]["message"]
+    assert "node b is lost: TITLE; try" in document["text"]
+
+
 def test_a_tasks_output_is_no_markup_for_chats():
     cluster = Cluster()
     cluster.look(view([evolve(DOWN, message="<!channel>\nRESOLVED & <http://a|b>")]))

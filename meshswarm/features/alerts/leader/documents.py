@@ -5,6 +5,7 @@ import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.alert import AlertChange, AlertKind, Notification
 
 MAX_LINES = 10
@@ -72,7 +73,7 @@ def _alert(change: AlertChange) -> dict[str, object]:
         "kind": alert.kind.value,
         "subject": alert.subject,
         "status": "resolved" if change.is_over else "firing",
-        "message": alert.message,
+        "message": plain_line(alert.message),
         "hint": _HINTS[alert.kind].format(alert.subject),
         "started_at": _instant(alert.since_ms),
         "ended_at": _instant(change.at_ms) if change.is_over else None,
@@ -84,7 +85,7 @@ def _line(cluster: str, change: AlertChange) -> str:
     if change.is_over:
         return f"[{cluster}] RESOLVED: {_ENDS[alert.kind].format(alert.subject)}"
     hint = _HINTS[alert.kind].format(alert.subject)
-    return f"[{cluster}] FIRING: {' '.join(alert.message.split())}; try `{hint}`"
+    return f"[{cluster}] FIRING: {plain_line(alert.message)}; try `{hint}`"
 
 
 def _instant(at_ms: int) -> str:

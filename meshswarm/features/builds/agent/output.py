@@ -8,13 +8,13 @@ from typing import Any
 
 from attrs import Factory, define
 
+from meshswarm.formats.plain_text import plain_text
+
 TAIL_LINES = 20
 """How many lines of the failing step an error repeats."""
 
 MAX_LINE = 4_096
 """Longer lines are split."""
-
-_CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 
 # Field numbers in BuildKit's api/services/control/control.proto.
 _VERTEXES, _LOGS, _WARNINGS = 1, 3, 4  # StatusResponse
@@ -25,7 +25,7 @@ _SHORT = 3  # VertexWarning
 
 def printable(data: bytes) -> str:
     """Return a line without colours and control characters."""
-    return _CONTROL.sub("", data.decode(errors="replace"))
+    return plain_text(data.decode(errors="replace").replace("\n", "").replace("\r", ""))
 
 
 @define

@@ -14,6 +14,7 @@ from meshswarm.features.volume_backups.agent.kept import KeptBackups
 from meshswarm.features.volume_backups.agent.staging import Staging
 from meshswarm.features.volume_backups.file import Note, Packer
 from meshswarm.formats import codec
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
@@ -123,9 +124,8 @@ class BackupServer:
 
 def _cause(code: int, errors: bytes) -> str:
     """Return the end of a sentence about a failed command, on one line."""
-    text = "".join(one if one.isprintable() else " " for one in errors.decode(errors="replace"))
-    if text.strip():
-        return f": {' '.join(text.split())}"
+    if text := plain_line(errors.decode(errors="replace")):
+        return f": {text}"
     return ": its program is missing or cannot be run" if code in (126, 127) else ""
 
 
