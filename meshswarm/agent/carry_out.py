@@ -7,7 +7,7 @@ from meshswarm.agent import last_line
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
-from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.interface import DataGone, Runtime, RuntimeFailure
 from meshswarm.agent.task_record import (
     Failure,
     Held,
@@ -71,7 +71,8 @@ class StepRunner:
                 case Remove():
                     await runtime.remove(record.task_id)
         except RuntimeFailure as failure:
-            return Failure(reason=failure.reason, message=failure.message)
+            waits = isinstance(failure, DataGone)
+            return Failure(reason=failure.reason, message=failure.message, waits_for_user=waits)
         except Exception as error:
             log.exception("task=%s step=%s failed", record.task_id, type(step).__name__)
             return Failure(reason=_FAULTS[type(step)], message=in_words(error))

@@ -325,8 +325,8 @@ def _grace_s(record: TaskRecord, held: Held) -> float:
 def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int) -> TaskRecord:
     """Return the record after a failed step.
 
-    A task that cannot start is rejected. The step is repeated if the runtime did not answer, or if
-    the task must end.
+    A task that cannot start is rejected. The step is repeated if the runtime did not answer, if the
+    task's data is gone, or if the task must end.
     """
     if isinstance(step, Place):
         record = evolve(record, files=None)  # some files may be in place and others not
@@ -338,6 +338,7 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
     hopeless = failure.reason not in _PASSING or (
         tried and now_ms - trouble.since_ms >= PATIENCE_MS
     )
+    hopeless &= not failure.waits_for_user
     is_running = record.status.state is TaskState.RUNNING
     if isinstance(step, Place | Prepare | Start) and hopeless and not is_running:
         rejected = statuses.terminal(

@@ -301,3 +301,5 @@ class Failure:
     message: str
     lasted_ms: int = 0
     """How long the attempt took before it failed."""
+    waits_for_user: bool = False
+    """Whether the step is repeated for as long as it fails, until a user mends the cause."""

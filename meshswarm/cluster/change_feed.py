@@ -13,6 +13,7 @@ from operator import itemgetter
 
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.pacing.loop_turns import Turns
+from meshswarm.store.assignments import concerns_all_nodes
 from meshswarm.store.view import Key, Table, View
 
 ALL = frozenset(Table)
@@ -118,7 +119,8 @@ class ChangeFeed:
         for watch in self._watches:
             if not watch.tables.isdisjoint(tables):
                 watch.tell(changed)
-        if changed is None:
+        is_of_data = not tables.isdisjoint((Table.SERVICES, Table.HELD_VOLUMES))
+        if changed is None or (is_of_data and concerns_all_nodes(before, view, changed)):
             for watches in self._by_node.values():
                 for watch in watches:
                     watch.tell(None)

@@ -17,10 +17,12 @@ from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
+from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.service import Service
 from meshswarm.store.commands import SetNodeState, Simple
 from meshswarm.store.view import Key, Table, View
@@ -209,6 +211,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
                 transfer = view.volume_transfers.get(key)
                 may_fit |= transfer is None or not transfer.phase.is_open
     found |= _services_ordered_by(view, found, placed)
+    may_fit |= _moves_groups(view, changed, placed)
     waiting = _services_waiting(view)
     if may_fit or claims_change:
         found |= waiting | _services_staying(view)
@@ -217,6 +220,17 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
     return found | {
         service_id for service_id in waiting - found if _company_of(view, service_id) & placed
     }
+
+
+def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:
+    """Return whether the change may give a group of tied services another node, or end a tie."""
+    if not view.unplaced and not view.leaving:
+        return False
+    if groups := groups_in(view):
+        tables = (Table.HELD_VOLUMES, Table.SERVICES, Table.JOBS)
+        return any(table in tables for table, _ in changed) or not groups.keys().isdisjoint(placed)
+    rows = (view.services.get(ServiceId(key)) for table, key in changed if table is Table.SERVICES)
+    return any(row is not None and TOGETHER in row.spec.labels for row in rows)
 
 
 def _has_no_choice(service: Service) -> bool:

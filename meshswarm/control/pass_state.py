@@ -17,6 +17,7 @@ from meshswarm.control.scheduling.loads import (
     part_of,
 )
 from meshswarm.control.services.idle_slots import GONE, ServiceSlots, drained_nodes
+from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.users import VolumeUsers
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -82,6 +83,9 @@ class PassState:
         self.leaving: Mapping[str, Collection[ServiceId]] | None = None
         """Removed services that still have tasks, by the names of their dependencies; None if not
         computed yet."""
+        self.group_home: tuple[object, Home] | None = None
+        """The last home that was found for tied services, after the values that led to it. All
+        slots of a service ask for it in a row."""
         self.before = view
         """The view at the start of the pass."""
         self._transaction = Transaction(view, view.index, view.term, now_ms)

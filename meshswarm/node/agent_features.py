@@ -7,6 +7,7 @@ from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.feed import EntryFeed
+from meshswarm.features.host_paths.agent import serve_paths
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.mesh.node_links import serve_call
@@ -17,6 +18,7 @@ def add_agent_features(agent: Agent) -> None:
     """Let the agent answer the features' calls, and run their work beside its own parts."""
     BuildServer(agent.settings, agent.data_dir, agent.space).serve(agent.endpoint)
     LoadServer(agent.endpoint, agent.runtime_of)
+    serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
     _add_images(agent)
     _add_volumes(agent)

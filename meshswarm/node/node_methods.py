@@ -6,6 +6,7 @@ from meshswarm.features.autoscale import access as autoscale
 from meshswarm.features.builds import access as builds
 from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
+from meshswarm.features.host_paths import access as host_paths
 from meshswarm.features.images import access as images
 from meshswarm.features.volume_backups import access as volume_backups
 from meshswarm.features.volume_transfers import access as volume_transfers
@@ -16,6 +17,7 @@ METHODS: dict[str, NodeMethod] = {
     **builds.METHODS,
     **disks.METHODS,
     **entry.METHODS,
+    **host_paths.METHODS,
     **images.METHODS,
     **volume_backups.METHODS,
     **volume_transfers.METHODS,

@@ -6,15 +6,19 @@ from itertools import chain
 from attrs import evolve, frozen
 
 from meshswarm.formats import codec
-from meshswarm.ids import Index, NodeId, TaskId
-from meshswarm.model.service import TaskSpec
+from meshswarm.ids import Index, NodeId, ServiceId, TaskId
+from meshswarm.model.host_data import fenced
+from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.lookups.volumes import kept_for
+from meshswarm.store.lookups.volumes import kept_for, running_spec
 from meshswarm.store.view import Key, Table, View, task_order
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
+
+_Sent = tuple[DesiredState, int, float | None, tuple[str, ...]]
 
 
 @frozen(kw_only=True)
@@ -31,7 +35,7 @@ class Assignment:
     task: Task
     spec: TaskSpec
     kept_volumes: tuple[str, ...] = ()
-    """Volumes that an earlier task of the slot used on this node, under their names in the spec."""
+    """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
 
 
 @frozen(kw_only=True)
@@ -69,7 +73,7 @@ class SentAssignments:
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
-        self._sent: dict[TaskId, tuple[DesiredState, int]] = {}
+        self._sent: dict[TaskId, _Sent] = {}
 
     def all(self, view: View) -> AssignmentChange:
         """Return all assignments, as the first message of a session."""
@@ -113,8 +117,9 @@ class SentAssignments:
         for task_id in task_ids:
             task = view.tasks.get(task_id)
             if task is not None and _is_of(self._node_id, task):
-                if self._sent.get(task_id) != _sent_of(task):
-                    self._sent[task_id] = _sent_of(task)
+                before = self._sent.get(task_id)
+                if (now := _sent_of(view, task, before)) != before:
+                    self._sent[task_id] = now
                     upserts.append(_assignment_of(view, task))
             elif self._sent.pop(task_id, None) is not None:
                 removed.append(task_id)
@@ -165,9 +170,30 @@ def _encoded(value: object) -> bytes:
 
 
 def _assignment_of(view: View, task: Task) -> Assignment:
-    spec = view.spec_of(task).task
+    spec = running_spec(view, task)
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
     return Assignment(task=task, spec=spec, kept_volumes=kept)
+
+
+def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> bool:
+    """Return whether these rows may change assignments whose tasks are as they were.
+
+    That is so if a user has forgotten volumes, or has changed how a service treats its data.
+    """
+    for table, key in changed:
+        if table is Table.HELD_VOLUMES and key in before.held_volumes:
+            held = after.held_volumes.get(key)
+            if held is None or held.placed_at >= held.version:
+                return True
+        elif table is Table.SERVICES:
+            old, new = (view.services.get(ServiceId(key)) for view in (before, after))
+            if old and new and _data_rules(old.spec) != _data_rules(new.spec):
+                return True
+    return False
+
+
+def _data_rules(spec: ServiceSpec) -> tuple[LostNode, float | None]:
+    return spec.on_lost_node, fenced(spec, spec.task).stop_after_s
 
 
 def _is_of(node_id: NodeId, task: Task) -> bool:
@@ -175,9 +201,13 @@ def _is_of(node_id: NodeId, task: Task) -> bool:
     return task.node_id == node_id and task.status.state is not TaskState.LOST
 
 
-def _sent_of(task: Task) -> tuple[DesiredState, int]:
-    """Return the fields whose changes are always sent to the agent."""
-    return task.desired, task.revision
+def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
+    """Return the values whose changes are sent to the agent."""
+    spec = running_spec(view, task)
+    kept = before[3] if before else ()
+    if spec.mounts and task.status.state < TaskState.STARTING:
+        kept = kept_for(view, task)
+    return task.desired, task.revision, spec.stop_after_s, kept
 
 
 Told = SentAssignments  # the name up to release 0.3

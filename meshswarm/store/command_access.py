@@ -198,6 +198,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _job_by_id(job_id, view)
         case transfer_commands.BeginTransfer() | transfer_commands.CancelTransfer():
             yield from _of_transfer(command, view)
+        case volume_commands.BindPaths(service=name):
+            yield service_named(name, view)
         case volume_commands.ForgetVolumes(names=names):
             yield from (Touched("volume", name) for name in names)
         case _:

@@ -166,7 +166,7 @@ async def test_a_crash_costs_no_unnamed_volume(engine: FakeEngine, tmp_path: Pat
         assert engine.containers[FIRST].volumes == engine.containers[SECOND].volumes
 
 
-async def test_a_named_volume_that_somebody_removed_is_missed(
+async def test_a_named_volume_that_somebody_removed_is_waited_for(
     engine: FakeEngine, tmp_path: Path
 ) -> None:
     named = Mount(kind=MountKind.VOLUME, source="data-{{.Task.Slot}}", target="/data")
@@ -175,8 +175,24 @@ async def test_a_named_volume_that_somebody_removed_is_missed(
         assert "" == (await node.says(TaskState.RUNNING)).message
         del engine.containers[FIRST], engine.volumes["data-1"]
         node.supervisor.assign(upsert(evolve(again, kept_volumes=("data-{{.Task.Slot}}",))))
-        said = (await node.says(TaskState.RUNNING, task_id=T2)).message
-        assert "the volume data-1 on node node-a was gone, and its data with it" in said
+        said = (await node.says(TaskState.PREPARING, Reason.MOUNT_FAILED, task_id=T2)).message
+        assert "it waits for its data: data-1 is gone from node node-a. Restore it" in said
+        assert "`meshswarm volume forget data-1 --node node-a`" in said
+        assert "data-1" not in engine.volumes
+        node.supervisor.assign(upsert(again))  # a user has forgotten the volume
+        await node.says(TaskState.RUNNING, task_id=T2)
+
+
+async def test_a_path_that_has_held_data_is_not_made_again(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    bound = Mount(kind=MountKind.BIND, source="/srv/gone-db/", target="/data")
+    task = wanted("t1", slot=1, runs=docker_task(mounts=(bound,)))
+    async with Node(engine, tmp_path).running(evolve(task, kept_volumes=("/srv/gone-db",))) as node:
+        said = (await node.says(TaskState.PREPARING, Reason.MOUNT_FAILED)).message
+        assert "it waits for its data: /srv/gone-db is gone from node node-a" in said
+        node.supervisor.assign(upsert(task))
+        await node.says(TaskState.RUNNING)
 
 
 async def test_an_unnamed_volume_outlives_containers_that_were_cleared_away(

@@ -18,7 +18,8 @@ LOWEST_ROLE = {
     AccessRole.VIEW: "backup.list disk.list registry.copies",
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
-        "image.fetch image.put registry.check restore.discard restore.put restore.stage"
+        "image.fetch image.put paths.look registry.check "
+        "restore.discard restore.put restore.stage"
     ),
     AccessRole.ADMIN: "image.tidy",
     None: (

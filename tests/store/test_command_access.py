@@ -106,6 +106,9 @@ def about(name: str) -> list[Simple]:
         CancelTransfer(id=name),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_data",)),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_web.1",)),
+        volume_commands.BindPaths(
+            service=f"{name}_web", slot=1, node_id=NodeId("idn1"), paths=("/srv",)
+        ),
     ]
 
 

@@ -1,7 +1,7 @@
 """Offer the buttons that depend on more of the state than a service's row: jobs and lost data."""
 
 from meshswarm.api.dashboard.buttons import Button
-from meshswarm.control.volumes.host_volumes import is_lost, volumes_for
+from meshswarm.control.volumes.host_volumes import data_for, is_lost
 from meshswarm.model.job import Job
 from meshswarm.model.service import Service
 from meshswarm.store.lookups.volumes import owner_of, places_of
@@ -40,7 +40,7 @@ def _with_schedule(job: Job, labels: dict[str, str]) -> list[Button]:
 def forget_button(view: View, service: Service, slot: int) -> Button | None:
     """Return the button that gives up the slot's volumes on a lost host; None if it has none."""
     held = view.held_volumes.get(f"{owner_of(view, service)}.{slot}")
-    waits_for = volumes_for(service.spec.task, service.spec.name, str(slot))
+    waits_for = data_for(service.spec, service.spec.task, str(slot))
     places = places_of(held) if held is not None else {}
     lost = {name: on for name, on in places.items() if waits_for.get(name) and is_lost(view, on)}
     if not lost:

@@ -15,6 +15,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.store.lookups.disks import TABLES, Needs
 from meshswarm.store.lookups.names import meant
+from meshswarm.store.lookups.volumes import refuse_path
 from meshswarm.store.view import View
 
 ASK_AGAIN_S = 10.0
@@ -79,6 +80,7 @@ async def remove_named(
     answers.warn()
     copies, needs, planned = Copies(view, answers.items), Needs(view), []
     for name in dict.fromkeys(names):
+        refuse_path(name)
         found = _find(view, copies, name, nodes)
         places = [str(node_name(view, copy.node_id)) for copy in found]
         if len(found) > 1 and not nodes:

@@ -7,8 +7,10 @@ from attrs import Factory, define
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant, node_name
+from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
+from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
@@ -56,12 +58,13 @@ class Copies:
     def document(self, copy: Copy) -> Row:
         """Return everything that is known of a volume on a node."""
         view, item = self._view, copy.item
+        is_asked = copy.node_id in self._stored and not is_path(copy.name)
         bound = (held.since_ms for held in copy.slots if held.node_id == copy.node_id)
         return {
             "name": copy.name,
             "node": node_name(view, copy.node_id),
             "node_state": self._state_of(copy.node_id),
-            "exists": item is not None if copy.node_id in self._stored else None,
+            "exists": item is not None if is_asked else None,
             "size_bytes": item.size_bytes if item else None,
             "driver": item.driver if item else None,
             "path": item.path if item else None,
@@ -124,12 +127,21 @@ class Copies:
         }
 
     def _use_of(self, copy: Copy) -> str:
+        if is_path(copy.name):
+            return self._use_of_path(copy)
         holders = copy.item.holders if copy.item else ()
         if claims(self._view, copy.node_id, copy.name) or any(not h.task_id for h in holders):
             return "used"
         if copy.item is None and copy.node_id in self._stored:
             return "missing"
         return "needed" if self._needs.of_volume(copy.name) else "unused"
+
+    def _use_of_path(self, copy: Copy) -> str:
+        view, node_id = self._view, copy.node_id
+        live = (view.spec_of(task).task for task in view.tasks_on(node_id) if task.is_live)
+        if any(path_of(mount) == copy.name for spec in live for mount in spec.mounts):
+            return "used"
+        return "needed" if any(copy.name in data_paths(s) for s in specs_in(view)) else "unused"
 
     def _unnamed(self, held: HeldVolumes, node_id: NodeId) -> tuple[int | None, str]:
         """Return the size and use of a slot's unnamed volumes."""

@@ -23,6 +23,7 @@ from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.raft.types import ConfChange, ConfChangeKind, ConfState
 from meshswarm.store.commands import Simple
+from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.topics.members import FinishRemoval, ImportMembers, NewMember, SetMemberAddress
 from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.view import Table, View
@@ -96,7 +97,7 @@ def _may_run_on(view: View, member: Member, policy: LivenessPolicy, now_ms: int)
     """
     silent_ms = now_ms - (member.leaves_by_ms or 0)
     specs = (
-        view.spec_of(task).task
+        running_spec(view, task)
         for task in view.tasks_on(member.id)
         if not task.status.state.is_terminal
     )

@@ -40,6 +40,7 @@ from meshswarm.compose.convert import (
     ports,
     volumes_from,
 )
+from meshswarm.compose.convert.host_labels import shared_path
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.job import Concurrency, MissedFires
 from meshswarm.model.service import RuntimeKind
@@ -191,13 +192,16 @@ _SERVICE: _Rows = (
         "The time after which an agent without a manager stops the task, so that at most one "
         "task runs",
     ),
-    _yes(
-        "x-meshswarm.volumes", section, "What happens to tasks with volumes when their node is lost"
-    ),
+    _yes("x-meshswarm.volumes", section, "How volumes and paths bind tasks to their nodes"),
     _yes(
         "x-meshswarm.volumes.on_lost_node",
         choice({one.value: one for one in LostNode}),
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
+    ),
+    _yes(
+        "x-meshswarm.volumes.shared_paths",
+        list_of(shared_path),
+        "Absolute paths that are the same storage on all hosts, and so bind no task to a node",
     ),
     _yes("x-meshswarm.placement", section, "How a node is chosen from those that fit"),
     *_under(
@@ -212,6 +216,7 @@ _SERVICE: _Rows = (
             whole(1, MAX_COUNT),
             "The largest difference in tasks between two values of the first spread preference",
         ),
+        _yes("together", value_types.flag, "false: need not run with the services it is tied to"),
         _yes("affinity", placements.rules, "The services on whose nodes the tasks run"),
         _yes("affinity.*.service", text, "The name in this file, or the full name"),
         _yes("affinity.*.required", value_types.flag, "false: only if possible (true)"),

@@ -27,6 +27,7 @@ from meshswarm.compose.convert import shared_namespaces as sharing
 from meshswarm.compose.convert.autoscale import with_autoscale
 from meshswarm.compose.convert.files import Content, Definitions, definitions, reload_of, uses_of
 from meshswarm.compose.convert.health import probes_of, silence_of
+from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.placements import devices_of, placement_of
@@ -165,7 +166,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         ),
         task=_task(stack, section, deploy),
     )
-    spec = with_autoscale(spec, own)
+    spec = with_host_labels(with_autoscale(spec, own), own)
     _check_init_steps(section, spec)
     return placeholders.with_labels(with_route(spec, own))
 

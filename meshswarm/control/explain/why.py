@@ -33,6 +33,7 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 
 MAX_EXITS = 5
@@ -232,7 +233,7 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     """Return the future of a task on a silent node, in a sentence."""
     if node.restart_ms and node.state is NodeState.SUSPECT:
         return f"its node is restarting, {node.message}"
-    spec = view.spec_of(task).task
+    spec = running_spec(view, task)
     said = f"its node is {node.state.value}: {node.message}"
     if waits := waits_there(view, task):
         return f"{said}; it goes on there when the node returns, because {waits}"
@@ -308,7 +309,12 @@ def _refusals(view: View, service: Service, slot: Slot) -> dict[str, tuple[str, 
     if home is not None and home.transfer:
         return {}
     if home is not None and home.is_firm:
-        lacks = (f"lacks {', '.join(name for name, _ in home.places)}, which it must have",)
+        names = ", ".join(name for name, _ in home.places)
+        lacks = (
+            f"lacks {names}, which it must have"
+            if names
+            else f"is not the node of its group: it {home.company}",
+        )
         return {
             node.name: _against(view, service, slot, spec, opened(home, node, view.clock_ms), None)
             if node.id in home.nodes

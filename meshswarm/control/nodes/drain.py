@@ -26,12 +26,14 @@ from meshswarm.control.scheduling.filters import (
 from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.preempt import budget_of
-from meshswarm.control.scheduling.schedule import why_nowhere
+from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
 from meshswarm.control.scheduling.score import shunned
 from meshswarm.control.services.slots import Slot
+from meshswarm.control.ties.groups import is_apart
 from meshswarm.control.volumes.homes import waits_there
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import fenced
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
@@ -63,8 +65,8 @@ def _is_drained(view: View, task: Task) -> bool:
 
 
 def is_misplaced(view: View, task: Task) -> bool:
-    """Return whether the task's node no longer meets its constraints or its required affinity."""
-    return not meets_constraints(view, task) or is_left_behind(view, task)
+    """Return whether the task's node no longer meets its constraints, affinities or ties."""
+    return not meets_constraints(view, task) or is_left_behind(view, task) or is_apart(view, task)
 
 
 def meets_constraints(view: View, task: Task) -> bool:
@@ -210,7 +212,8 @@ def runs_alone(service: Service, spec: TaskSpec) -> bool:
     That is so if agents stop the tasks when they lose all managers (`stop_after`), unless the user
     asked for start-first.
     """
-    return spec.stop_after_s is not None and service.spec.update.order is UpdateOrder.STOP_FIRST
+    is_fenced = fenced(service.spec, spec).stop_after_s is not None
+    return is_fenced and service.spec.update.order is UpdateOrder.STOP_FIRST
 
 
 def is_better_elsewhere(state: PassState, service: Service, task: Task) -> bool:
@@ -284,7 +287,10 @@ def why_here(view: View, task: Task, now_ms: int) -> str:
         return against + until
     if task.slot == 0:
         return "it stops when all other tasks have left the node" + until
-    against = why_nowhere(PassState(view, now_ms), view.spec_of(task).task, task.service_name)
+    state = PassState(view, now_ms)
+    home = home_of_task(state, task)
+    tied = home if home and home.company else None
+    against = why_nowhere(state, view.spec_of(task).task, task.service_name, home=tied)
     return (against or "other tasks of its service go first") + until
 
 
@@ -325,6 +331,8 @@ def _because(view: View, task: Task) -> str:
     """Return why the task leaves its node, as a clause."""
     if not _is_drained(view, task) and meets_constraints(view, task) and is_left_behind(view, task):
         return f", which no longer runs {missing(view, task)}"
+    if not _is_drained(view, task) and meets_constraints(view, task) and is_apart(view, task):
+        return ", to join the services that it is tied to"
     if not _is_drained(view, task) and is_misplaced(view, task):
         return ", which no longer meets its constraints"
     return ", to rebalance the cluster" if task.leaves else ", which is drained"

@@ -20,6 +20,7 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import Reason, Task
 from meshswarm.store.commands import AssignTask, CreateTask, LoseTask, SetDesired
+from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import Key, Table, View
 
 CLOCKS_APART = 100
@@ -114,7 +115,7 @@ def _left_ms(
     policy: LivenessPolicy,
 ) -> int:
     """Return how many milliseconds remain before the task is replaced."""
-    spec = view.spec_of(task).task
+    spec = running_spec(view, task)
     if spec.stop_after_s is None:
         return borne_ms(spec, policy) - silent_ms
     # An earlier leader may have answered the agent later than this manager knows, so the silence

@@ -9,10 +9,15 @@ from collections.abc import Iterable
 from meshswarm.control.nodes.drain import meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
+from meshswarm.control.ties.groups import groups_in, is_apart, tasks_in
+from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task
 from meshswarm.store.commands import MoveTasks
 from meshswarm.store.view import Key, Table, View
+
+_OF_GROUPS = (Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES)
+"""The tables that decide where a group of tied services can run."""
 
 
 def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
@@ -26,6 +31,7 @@ def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
     if found := _misfits(view, rows):
         state.do(MoveTasks(task_ids=tuple(sorted(found))))
     _follow_company(state, changed)
+    _join_groups(state, changed)
 
 
 def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
@@ -62,6 +68,19 @@ def _follow_company(state: PassState, changed: frozenset[Key] | None) -> None:
                 now = state.view.tasks[task.id]
                 if _may_leave(state.view, now) and is_left_behind(state.view, now):
                     state.do(MoveTasks(task_ids=(task.id,)))
+
+
+def _join_groups(state: PassState, changed: frozenset[Key] | None) -> None:
+    """Mark tasks for replacement if the services that they are tied to cannot join them."""
+    if changed is not None and all(table not in _OF_GROUPS for table, _ in changed):
+        return
+    view = state.view
+    groups = {group.names: group for group in groups_in(view).values()}
+    tasks = (task for group in groups.values() for task in tasks_in(view, group))
+    if found := sorted(
+        t.id for t in tasks if _may_leave(view, t) and is_apart(view, t) and not held_by(view, t)
+    ):
+        state.do(MoveTasks(task_ids=tuple(found)))
 
 
 def _may_leave(view: View, task: Task) -> bool:

@@ -21,6 +21,7 @@ from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import shares_volume
+from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Service
@@ -195,12 +196,14 @@ def _room(state: PassState, service: Service, rollout: Rollout | None, standing:
 def starts_first(view: View, service: Service, slot: Slot) -> bool:
     """Return whether the slot's new task starts beside the old one.
 
-    It does not if the old task is unhealthy, or if both would use the same volume.
+    It does not if the old task is unhealthy, or if both would use the same volume or path.
     """
     if policy_of(view, service).order is UpdateOrder.STOP_FIRST or slot.live is None:
         return False
     old, new, live = view.spec_of(slot.live).task, service.spec.task, slot.live
     if not live.is_healthy or live.status.has_unnamed_volumes:
+        return False
+    if set(data_paths(service.spec, old)) & set(data_paths(service.spec, new)):
         return False
     return not shares_volume(old, new, service.spec.name, str(slot.number))
 

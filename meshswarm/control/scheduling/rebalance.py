@@ -20,8 +20,10 @@ from meshswarm.control.scheduling.filters import filters_by_load, first_refusal,
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, More, more_of
 from meshswarm.control.scheduling.score import MEMORY_BYTES, NANO_CPUS, WHOLE
+from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.placement import Strategy
 from meshswarm.model.service import Mode, RestartCondition, Service
@@ -86,7 +88,9 @@ def _board(state: PassState, service: Service) -> "_Board | None":
     if spec.anchor_service is not None or followers_of(view, service.spec.name):
         return None  # a move interrupts all tasks that run beside each other
     tasks = [task for task in view.tasks_of(service.id) if not task.status.state.is_terminal]
-    if volumes_of(spec) or any(task.status.has_unnamed_volumes for task in tasks):
+    if volumes_of(spec) or data_paths(service.spec) or group_of(view, service):
+        return None
+    if any(task.status.has_unnamed_volumes for task in tasks):
         return None
     is_settled = all(
         task.is_live and task.is_healthy and not is_leaving(view, task) for task in tasks

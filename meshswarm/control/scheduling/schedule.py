@@ -31,7 +31,9 @@ from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.preempt import lesser, make_room
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import Path, branches
-from meshswarm.control.volumes.homes import Home, home_of, is_being_left, opened, why_not_home
+from meshswarm.control.ties.groups import group_of
+from meshswarm.control.volumes.home import Home
+from meshswarm.control.volumes.homes import home_of, is_being_left, opened, why_not_home
 from meshswarm.control.volumes.transfer_locks import UNLOCKED, locked_nodes
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
@@ -134,8 +136,8 @@ def _reason_of(home: Home | None) -> Reason:
 
 
 def _are_alike(view: View, service: Service) -> bool:
-    """Return whether no slot of the service has volumes that decide where it goes."""
-    if service.spec.task.mounts or followers_of(view, service.spec.name):
+    """Return whether no slot of the service has volumes or ties that decide where it goes."""
+    if service.spec.task.mounts or followers_of(view, service.spec.name) or group_of(view, service):
         return False
     return all(held.unnamed_of != service.id for held in view.held_volumes.values())
 
@@ -236,14 +238,14 @@ def _groups(
         for one in everyone:
             beside = tasks_beside(state.view, service.spec.name, one.slot)
             stopping.setdefault(one.slot, []).extend(beside)
-    has_volumes = bool(state.view.held_volumes or followers) or any(
-        row.task.mounts for row in revisions.values()
-    )
+    may_have_home = bool(
+        state.view.held_volumes or followers or group_of(state.view, service)
+    ) or any(row.task.mounts for row in revisions.values())
     home, locked = None, UNLOCKED
     for one in everyone:
         leaving = stopping.get(one.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
-        if has_volumes:
+        if may_have_home:
             spec = revisions[one.revision].task
             home = home_of(state, service, one.slot, spec)
             locked = locked_nodes(state.view, spec, service.spec.name, one.slot)

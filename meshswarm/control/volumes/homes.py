@@ -2,20 +2,27 @@
 
 A slot goes back to the node whose volumes it used last, and waits for that node until a user
 forgets the volumes. The first slot of another service that mounts the same volume goes there too.
-Further slots start anywhere: each node has its own volume of that name.
+Further slots start anywhere: each node has its own volume of that name. Tied services
+(`control.ties`) have one home together.
 """
 
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, refusal, suits
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
-from meshswarm.control.volumes.host_volumes import held_by, is_given_up, is_lost, volumes_for
+from meshswarm.control.ties.choice import first_node, node_in_use
+from meshswarm.control.ties.finding import Group
+from meshswarm.control.ties.groups import company_in_words, data_of, group_of, suits_all
+from meshswarm.control.volumes.home import Home
+from meshswarm.control.volumes.host_volumes import data_for, held_by, is_given_up, is_lost
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
@@ -25,29 +32,41 @@ from meshswarm.store.view import View
 
 FIRST_SLOT = 1
 
-
-@frozen(kw_only=True)
-class Home:
-    """The nodes that have a slot's volumes."""
-
-    places: tuple[tuple[str, frozenset[NodeId]], ...]
-    """Each volume that some node has, with the nodes that have it."""
-    nodes: frozenset[NodeId]
-    """The nodes that have all of these volumes."""
-    is_firm: bool
-    """Whether the slot waits for these nodes. If not, it starts elsewhere when they do not take
-    it."""
-    is_own: bool
-    """Whether the slot itself used the volumes, not only another service."""
-    unnamed: str = ""
-    """The name in `places` that stands for the slot's unnamed volumes."""
-    transfer: str = ""
-    """The transfer of these volumes for which the slot waits, in words."""
+MOST_NODES = 5
+"""How many nodes a sentence names that do not take a slot."""
 
 
 def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
-    """Return the nodes that have the data of a slot and of its followers; None if it may start
-    anywhere."""
+    """Return the nodes of a slot's data or of its group; None if the slot may start anywhere."""
+    home = _data_home(state, service, slot, spec)
+    if not slot or spec.anchor_service is not None or (home and home.is_firm):
+        return home
+    group = group_of(state.view, service)
+    if group is None:
+        return home
+    name, decided = owner_of(state.view, service), len(state.commands)
+    if state.group_home is None or state.group_home[0] != (name, home, decided):
+        state.group_home = (name, home, decided), _group_home(state, group, name, home)
+    return state.group_home[1]
+
+
+def _group_home(state: PassState, group: Group, name: str, liked: Home | None) -> Home:
+    """Return the node of the named member's group. `liked` is where the slot would rather start."""
+    view, company = state.view, company_in_words(group, name)
+    if data := data_of(view, group):
+        node_id = min(data)  # several only if the members ran apart before they were tied
+        nodes = frozenset((node_id,))
+        places = tuple((one, nodes) for one in data[node_id])
+        return Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
+    in_use = node_in_use(state, group)
+    chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
+    suited = (node.id for node in filter(suits_all(group), view.nodes.values()))
+    nodes = frozenset((chosen,) if chosen else suited)
+    return Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)
+
+
+def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
+    """Return the nodes that have the data of a slot and of its followers."""
     own = _own_home(state, service, slot, spec)
     followers = followers_of(state.view, service.spec.name)
     if not followers:
@@ -75,7 +94,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
     view = state.view
     if not slot or not (spec.mounts or view.held_volumes):
         return None
-    volumes = volumes_for(spec, service.spec.name, str(slot))
+    volumes = data_for(service.spec, spec, str(slot))
     owner = owner_of(view, service)
     held = view.held_volumes.get(f"{owner}.{slot}")
     found: dict[str, frozenset[NodeId]] = {}
@@ -180,9 +199,12 @@ def opened(home: Home, node: Node, now_ms: int) -> Node:
     """Return the node as the scheduler must see it for a slot that has its volumes there.
 
     A paused or drained node takes no new tasks, but a slot that was there may start again, until
-    the drain's deadline.
+    the drain's deadline. A slot that does not wait for its data leaves a drained node at once.
     """
-    is_over = 0 < node.drain_by_ms <= now_ms
+    is_held = home.is_firm or home.unnamed
+    is_over = 0 < node.drain_by_ms <= now_ms or (
+        node.availability is Availability.DRAIN and not is_held
+    )
     if not home.is_own or node.availability is Availability.ACTIVE or is_over:
         return node
     return evolve(node, availability=Availability.ACTIVE)
@@ -227,8 +249,12 @@ def why_not_home(
             return ""
         against.append(f"{_name(view, node_id)}, which {found}")
     volumes = tuple(volume for volume, _ in home.places)
-    where = "; and on ".join(against)
+    where = "; and on ".join(against[:MOST_NODES])
+    if not volumes:
+        return f"it {home.company}, and that can only be on {where}"
     way_out = _way_out(view, volumes, home.nodes)
+    if home.company:
+        return f"it {home.company}, and their data ({', '.join(volumes)}) is on {where}{way_out}"
     return f"{_are(volumes, home.unnamed)} on {where}{way_out}"
 
 
@@ -239,13 +265,25 @@ def waits_there(view: View, task: Task) -> str:
     if not volumes or task.node_id is None:
         return ""
     said = f"{_are(volumes, f'{task.service_name}.{slot_of(task)}')} there"
+    service = view.services[task.service_id]
+    if (group := group_of(view, service)) is not None:
+        company = company_in_words(group, owner_of(view, service))
+        said = f"it {company}, and their data ({', '.join(volumes)}) is there"
     if _is_closed(view, task.node_id):
         name = _name(view, task.node_id)
-        return f"{said}; to keep it there: meshswarm node activate {name}"
+        return f"{said}; to keep it there: meshswarm node activate {name}{_way_off(view, volumes)}"
     if not is_lost(view, task.node_id):
         return said
     command = forget_command(view, volumes, (task.node_id,))
     return f"{said}; to start it elsewhere without that data: {command}"
+
+
+def _way_off(view: View, volumes: Sequence[str]) -> str:
+    """Return the end of a sentence: how a task leaves a node that is up, together with its data."""
+    if paths := [one for one in volumes if is_path(one)]:
+        return f"; to move it, copy {paths[0]} to another node as `meshswarm help volumes` says"
+    named = [one for one in volumes if one not in view.held_volumes]  # slots stand for unnamed ones
+    return f"; to move it: meshswarm volume move {named[0]} --to NODE" if named else ""
 
 
 def _are(volumes: Sequence[str], unnamed: str) -> str:
@@ -253,6 +291,8 @@ def _are(volumes: Sequence[str], unnamed: str) -> str:
     names = [volume for volume in volumes if volume != unnamed]
     if not names:
         return "its unnamed volumes are"
+    if any(map(is_path, names)):
+        return f"its data in {', '.join(names)} is"
     if len(volumes) == 1:
         return f"its volume {names[0]} is"
     others = " and unnamed ones" if len(names) < len(volumes) else ""
@@ -282,7 +322,7 @@ def _is_closed(view: View, node_id: NodeId) -> bool:
 def forget_command(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
     """Return the command with which a user gives up these volumes on these lost nodes."""
     options = [f"--node {_name(view, one)}" for one in sorted(nodes)]
-    return f"meshswarm volume forget {' '.join([*sorted(volumes), *options])}"
+    return f"meshswarm volume forget {' '.join([*map(shlex.quote, sorted(volumes)), *options])}"
 
 
 def _names(view: View, nodes: Iterable[NodeId]) -> str:

@@ -1,45 +1,25 @@
 """Know the volumes of each host: which ones a task mounts, and which node has the data of a slot.
 
 `note_volumes` records which volumes tasks have used, and the store remembers that until a user
-forgets the volumes. `homes` decides where a slot may start because of them.
+forgets the volumes. `homes` decides where a slot may start because of them. A path of the host to
+which a task writes counts as a volume, and has its path as its name.
 """
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.model.service import Service, TaskSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task, TaskState
-from meshswarm.model.volume import LostNode, Mount, MountKind
+from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import Key, Table, View
 
 MOST_NOTED = 1_000
 """How many slots' volumes are recorded in one pass; the next pass records the others."""
-
-_SHARED_TYPES = frozenset(
-    [
-        "nfs",
-        "nfs4",
-        "cifs",
-        "smb3",
-        "smbfs",
-        "ceph",
-        "glusterfs",
-        "fuse.glusterfs",
-        "fuse.sshfs",
-        "fuse.s3fs",
-        "9p",
-        "lustre",
-        "beegfs",
-        "ocfs2",
-        "gfs2",
-        "tmpfs",
-        "ramfs",
-    ]
-)
-"""File system types of the local volume driver that several hosts share, or that keep no data."""
 
 
 def volumes_of(spec: TaskSpec) -> dict[str, bool]:
@@ -63,12 +43,14 @@ def volumes_for(spec: TaskSpec, service: str, slot: str) -> dict[str, bool]:
     return {name_for(one, service, slot): waits for one, waits in volumes_of(spec).items()}
 
 
-def is_shared(mount: Mount) -> bool:
-    """Return whether other hosts have the same content under the volume's name."""
-    if mount.driver not in (None, "", "local"):
-        return True
-    options = mount.driver_options
-    return options.get("type", "").lower() in _SHARED_TYPES or "addr=" in options.get("o", "")
+def data_for(service: ServiceSpec, spec: TaskSpec, slot: str) -> dict[str, bool]:
+    """Return the volumes as `volumes_for` does, and the host's paths in which the task keeps data.
+
+    With `on_lost_node: empty`, a slot prefers the node of its paths, but never waits for it.
+    """
+    waits = service.on_lost_node is LostNode.WAIT
+    paths = {name_for(path, service.name, slot): waits for path in data_paths(service, spec)}
+    return volumes_for(spec, service.name, slot) | paths
 
 
 def shares_volume(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> bool:
@@ -135,7 +117,12 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
     if task.node_id is None or not has_run:
         return None
     slot = slot_of(task)
-    names = frozenset(volumes_for(view.spec_of(task).task, task.service_name, slot))
+    spec = view.spec_of(task).task
+    names = frozenset(
+        data_for(service.spec, spec, slot)
+        if service
+        else volumes_for(spec, task.service_name, slot)
+    )
     # Unnamed volumes are removed with their service, named ones outlive it.
     unnamed_of = service.id if service and task.status.has_unnamed_volumes else None
     if not names and unnamed_of is None:
@@ -195,7 +182,7 @@ def was_forgotten(view: View, key: str) -> bool:
 
 
 def held_by(view: View, task: Task) -> tuple[str, ...]:
-    """Return the volumes that keep a task on its node, including those of its followers.
+    """Return the volumes that keep a task on its node, including those of its followers and group.
 
     The slot's name stands for its unnamed volumes. These keep the task there only until the node is
     down.
@@ -206,6 +193,8 @@ def held_by(view: View, task: Task) -> tuple[str, ...]:
     found = _held(view, task, service, view.spec_of(task).task)
     for follower in followers_of(view, task.service_name):
         found += _held(view, task, follower, follower.spec.task)
+    if (group := group_of(view, service)) is not None:
+        found += tuple(data_of(view, group).get(task.node_id, ()))
     return tuple(dict.fromkeys(found))
 
 
@@ -214,7 +203,7 @@ def _held(view: View, task: Task, service: Service, spec: TaskSpec) -> tuple[str
     held = view.held_volumes.get(f"{owner_of(view, service)}.{slot_of(task)}")
     if held is None or task.node_id is None or is_given_up(view, service, task.node_id):
         return ()
-    volumes = volumes_for(spec, service.spec.name, held.slot)
+    volumes = data_for(service.spec, spec, held.slot)
     names = tuple(name for name in sorted(names_on(held, task.node_id)) if volumes.get(name))
     is_unnamed = (
         held.unnamed_of == service.id

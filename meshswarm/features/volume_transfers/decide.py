@@ -6,13 +6,15 @@ from attrs import frozen
 
 from meshswarm.control.scheduling.filters import granted, refusal
 from meshswarm.control.scheduling.loads import load_of, more_of
-from meshswarm.control.volumes.host_volumes import is_shared, volumes_for
+from meshswarm.control.ties.groups import groups_in
+from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import is_path, is_shared
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import names_on, places_of, refuse_slot, slot_of
+from meshswarm.store.lookups.volumes import names_on, places_of, refuse_path, refuse_slot, slot_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -38,16 +40,19 @@ class _Resident:
     volumes: frozenset[str]
     is_placed: bool
     has_unnamed: bool
+    group: tuple[str, ...]
+    """The services that are kept on one node with it (`control.ties`)."""
 
     def is_tied_to(self, other: "_Resident") -> bool:
         """Return whether both slots must be on the same node."""
         anchors = (self.spec.task.anchor_service, other.spec.task.anchor_service)
         is_beside = self.slot == other.slot and (other.name in anchors or self.name in anchors)
-        return is_beside or bool(self.volumes & other.volumes)
+        return is_beside or other.name in self.group or bool(self.volumes & other.volumes)
 
 
 def holder_of(view: View, volume: str) -> NodeId:
     """Return the only node that has the volume."""
+    refuse_path(volume)
     places = (places_of(row).get(volume) for row in view.held_volumes.values())
     nodes = {place for place in places if place is not None}
     if len(nodes) > 1:
@@ -67,6 +72,7 @@ def holder_of(view: View, volume: str) -> NodeId:
 
 def plan_move(view: View, volume: str, source: NodeId, target: Node) -> MovePlan:
     """Return the plan, or raise why the volume's tasks could not run on the target."""
+    refuse_path(volume)
     for node in (view.nodes.get(source), target):
         if node is not None and is_earlier(node, WITH_TRANSFERS):
             version = node.description.meshswarm_version
@@ -75,6 +81,12 @@ def plan_move(view: View, volume: str, source: NodeId, target: Node) -> MovePlan
     going = [one for one in residents if volume in one.volumes]
     for known in going:  # the list grows until nothing is tied to it any more
         going += [one for one in residents if one.is_tied_to(known) and one not in going]
+    for one in going:
+        if paths := sorted(filter(is_path, one.volumes)):
+            raise Conflict(
+                f"{one.name} also keeps data in {paths[0]}, a path of its host, which cannot move",
+                hint="`meshswarm help volumes` says how to move a service with such a path",
+            )
     _check_fit(view, going, target)
     others = {name for one in going for name in one.volumes} - {volume}
     return MovePlan(
@@ -87,13 +99,14 @@ def plan_move(view: View, volume: str, source: NodeId, target: Node) -> MovePlan
 def _residents(view: View, source: NodeId) -> Iterator[_Resident]:
     placed = {(t.service_name, slot_of(t)) for t in view.tasks_on(source) if t.is_live}
     bound = {(row.service, row.slot) for row in view.held_volumes.values() if names_on(row, source)}
+    groups = groups_in(view)
     for name, slot in sorted(placed | bound):
         service, job = view.service_named(name), view.job_named(name)
         spec = job.spec.service if job else service.spec if service else None
         if spec is None:
             continue
         held = view.held_volumes.get(f"{name}.{slot}")
-        volumes, is_placed = frozenset(volumes_for(spec.task, name, slot)), (name, slot) in placed
+        volumes, is_placed = frozenset(data_for(spec, spec.task, slot)), (name, slot) in placed
         yield _Resident(
             name=name,
             slot=slot,
@@ -101,6 +114,7 @@ def _residents(view: View, source: NodeId) -> Iterator[_Resident]:
             volumes=volumes if is_placed or held is None else volumes & names_on(held, source),
             is_placed=is_placed,
             has_unnamed=bool(held and service and held.unnamed_of == service.id),
+            group=groups[name].names if name in groups else (),
         )
 
 

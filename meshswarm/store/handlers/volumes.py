@@ -7,11 +7,12 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
-from meshswarm.store.lookups.volumes import name_for, names_on, slot_of
-from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
+from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
+from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -19,6 +20,9 @@ Effects = tuple[tuple[str, str], ...]
 
 MAX_HELD = 500_000
 """How many slots may have remembered volumes, including slots of removed services."""
+
+MAX_PATHS, MAX_PATH = 1_000, 4_096
+"""How many paths one command may bind, and how many characters a path may have."""
 
 
 def hold_volumes(transaction: Transaction, command: HoldVolumes) -> Effects:
@@ -44,6 +48,30 @@ def hold_volumes(transaction: Transaction, command: HoldVolumes) -> Effects:
     if before is not None and command.placed_at < before.placed_at:
         raise Conflict(f"a later task of {held.key} is known")
     transaction.put_row(Table.HELD_VOLUMES, held.key, held)
+    return ()
+
+
+def bind_paths(transaction: Transaction, command: BindPaths) -> Effects:
+    """Add the paths to the slot's row, as if a task had used them on the node."""
+    view, node_id, paths = transaction.view, command.node_id, command.paths
+    if node_id not in view.nodes:
+        raise NotFound(f"there is no node {node_id}", hint="meshswarm node ls")
+    are_paths = 0 < len(paths) <= MAX_PATHS and all(
+        is_path(p) and len(p) <= MAX_PATH for p in paths
+    )
+    if command.slot < 1 or not are_paths:
+        raise Invalid(f"a slot from 1 up is bound by 1 to {MAX_PATHS:,} absolute paths")
+    held = HeldVolumes(service=command.service, slot=str(command.slot), node_id=None)
+    if held.key not in view.held_volumes and len(view.held_volumes) >= MAX_HELD:
+        raise Invalid(f"the volumes of {MAX_HELD} slots are remembered, the limit")
+    held = view.held_volumes.get(held.key, held)
+    new = set(paths) - places_of(held).keys()
+    if held.node_id in (None, node_id):
+        held = evolve(held, node_id=node_id, names=tuple(sorted({*held.names, *new})))
+    else:
+        held = evolve(held, elsewhere={**held.elsewhere, **dict.fromkeys(sorted(new), node_id)})
+    if new:
+        transaction.put_row(Table.HELD_VOLUMES, held.key, evolve(held, since_ms=view.clock_ms))
     return ()
 
 

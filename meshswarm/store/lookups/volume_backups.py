@@ -6,7 +6,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import BackupSource, BackupSpec
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
-from meshswarm.store.lookups.volumes import places_of, refuse_slot
+from meshswarm.store.lookups.volumes import places_of, refuse_path, refuse_slot
 from meshswarm.store.view import View
 
 
@@ -24,6 +24,7 @@ def is_lost(view: View, node_id: NodeId) -> bool:
 
 def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId:
     """Return the named node, or the only one with the volume. Users name one with `option`."""
+    refuse_path(volume)
     found = [view.find_node(named).id] if named else holders(view, volume)
     if not found:
         refuse_slot(view, volume)

@@ -1,11 +1,12 @@
 """Find the row that remembers the volumes of a task's slot, and read it."""
 
-from meshswarm.errors import NotFound
+from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
-from meshswarm.model.service import Service
+from meshswarm.model.host_data import fenced, is_path, path_of
+from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
-from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -28,14 +29,31 @@ def slot_of(task: Task) -> str:
 
 
 def kept_for(view: View, task: Task) -> tuple[str, ...]:
-    """Return the named volumes that an earlier task of the slot left on the task's node."""
+    """Return the volumes and paths with data that the task expects on its node.
+
+    An earlier task of the slot has used them there, or the first slot of a service of its stack.
+    """
     service = view.services.get(task.service_id)
-    if service is None or not view.held_volumes:
+    if service is None or task.node_id is None or not view.held_volumes:
         return ()
-    held = view.held_volumes.get(f"{owner_of(view, service)}.{slot_of(task)}")
-    if held is None or task.node_id is None:
+    if service.spec.on_lost_node is LostNode.EMPTY:
         return ()
-    return tuple(sorted(names_on(held, task.node_id)))
+    slot, others = slot_of(task), view.services_by_stack.get(service.spec.stack or "", ())
+    keys = {
+        f"{owner_of(view, service)}.{slot}",
+        *(f"{view.services[one].spec.name}.1" for one in others),
+    }
+    rows = (view.held_volumes[key] for key in keys if key in view.held_volumes)
+    there = {name for row in rows for name in names_on(row, task.node_id)}
+    sources = (path_of(one) or one.source or "" for one in view.spec_of(task).task.mounts)
+    return tuple(sorted(there & {name_for(one, task.service_name, slot) for one in sources}))
+
+
+def running_spec(view: View, task: Task) -> TaskSpec:
+    """Return the spec by which the task runs: its revision's, with the `stop_after` it may need."""
+    spec = view.spec_of(task).task
+    service = view.services.get(task.service_id) if spec.mounts else None
+    return spec if service is None else fenced(service.spec, spec)
 
 
 def name_for(source: str, service: str, slot: str) -> str:
@@ -57,6 +75,15 @@ def refuse_slot(view: View, name: str) -> None:
     if (held := view.held_volumes.get(name)) and (volumes := sorted(places_of(held))):
         raise NotFound(
             f"{name} is a slot, not a volume", hint=f"name one of its volumes: {', '.join(volumes)}"
+        )
+
+
+def refuse_path(name: str) -> None:
+    """Raise `Invalid` if the name is a path of a host, which `volume ls` shows among volumes."""
+    if is_path(name):
+        raise Invalid(
+            f"{name} is a path of a host, which meshswarm neither copies nor removes",
+            hint="`meshswarm volume forget` releases its slots; see `meshswarm help volumes`",
         )
 
 

@@ -25,7 +25,7 @@ from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNode
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
 from meshswarm.store.topics.volume_transfers import TransferCommand
-from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
+from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 
 TopicCommand = (
     HoldVolumes
@@ -58,4 +58,5 @@ TopicCommand = (
     | DockerCommand
     | AlertCommand
     | StepReplicas
+    | BindPaths
 )

@@ -25,6 +25,19 @@ class HoldVolumes:
 
 
 @frozen(kw_only=True)
+class BindPaths:
+    """Bind a slot to the node whose host has data at these paths, before its first task starts.
+
+    The service need not exist yet. A path that the slot has used already keeps its node.
+    """
+
+    service: str
+    slot: int
+    node_id: NodeId
+    paths: tuple[str, ...]
+
+
+@frozen(kw_only=True)
 class ForgetVolumes:
     """Let slots start on other nodes, without the data in these volumes.
 

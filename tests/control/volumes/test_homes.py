@@ -102,7 +102,7 @@ def test_what_never_ran_holds_nothing() -> None:
         volume(driver_options={"type": "cifs", "device": "//10.0.0.9/data"}),
         volume(driver_options={"type": "tmpfs", "device": "tmpfs"}),
         volume(None),
-        Mount(kind=MountKind.BIND, source="/srv", target="/srv"),
+        Mount(kind=MountKind.BIND, source="/srv", target="/srv", read_only=True),
     ],
 )
 def test_volumes_that_hosts_share_or_that_have_no_name_bind_nobody(shared: Mount) -> None:
@@ -326,8 +326,9 @@ def test_a_drain_leaves_the_slot_that_has_its_data_there_and_says_so() -> None:
     one = task(db, 1, DRAINED)
     before = view([DRAINED, N2], [db], [one], held_volumes=[held()])
     assert () == decided(before).commands
-    assert "its volume data is there; to keep it there: meshswarm node activate n1" == why_here(
-        before, one, NOW_MS
+    assert why_here(before, one, NOW_MS) == (
+        "its volume data is there; to keep it there: meshswarm node activate n1; "
+        "to move it: meshswarm volume move data --to NODE"
     )
 
 

@@ -14,6 +14,7 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import digest_id
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.node_pool import NodePool, PoolNode, PoolPhase
+from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import Table, View
 
@@ -117,7 +118,7 @@ def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str, lead
     """Remove the host of a node that has left the cluster, or that has been down for long."""
     tasks = draft.view.tasks_on(node.id) if node else ()
     for task in tasks:
-        if not task.status.state.is_terminal and draft.view.spec_of(task).task.stop_after_s:
+        if not task.status.state.is_terminal and running_spec(draft.view, task).stop_after_s:
             kept = kept or f"it may still run {task.service_name}, which must not run twice"
     draft.nodes[one.name] = evolve(one, idle_since_ms=0)
     if one.phase is PoolPhase.DRAINING and node is not None:

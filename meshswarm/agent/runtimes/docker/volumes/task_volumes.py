@@ -11,8 +11,8 @@ Compose. The volume is removed once the slot has left this node.
 
 import posixpath
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,9 +24,10 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import no_source
-from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import ClusterId, NodeId, ServiceId
+from meshswarm.model.host_data import is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
 from meshswarm.model.volume import Mount, MountKind
@@ -72,23 +73,36 @@ class Volumes:
         `declared` are the volumes of its image. The volumes are not removed while the container is
         created.
         """
-        spec = assignment.spec
+        spec, paths = _with_kept_paths(assignment)
         warnings: list[str] = []
-        for mount in spec.mounts:
-            if mount.kind is MountKind.BIND:
-                await self._check_path(mount)
-            elif mount.source:
-                warnings += await self._check(mount, assignment.kept_volumes)
-        await self._check_compose(assignment)
-        named = await self._named(assignment.task, unnamed(spec, declared))
-        names = [str(mount.source) for mount in named]
-        self._promised.update(names)
+        with self._expecting(paths):
+            for mount in spec.mounts:
+                if mount.kind is MountKind.BIND:
+                    await self._check_path(mount)
+                elif mount.source:
+                    warnings += await self._check(mount, assignment.kept_volumes)
+            await self._check_compose(assignment)
+            named = await self._named(assignment.task, unnamed(spec, declared))
+            names = [str(mount.source) for mount in named]
+            self._promised.update(names)
+            try:
+                kept = [m for m in spec.mounts if m.kind is not MountKind.VOLUME or m.source]
+                kept = [self._marked(one) for one in kept]
+                yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
+            finally:
+                self._promised.subtract(names)
+
+    @contextmanager
+    def _expecting(self, paths: Mapping[str, str]) -> Iterator[None]:
+        """Raise `DataGone` if the block fails because one of these paths does not exist."""
         try:
-            kept = [one for one in spec.mounts if one.kind is not MountKind.VOLUME or one.source]
-            kept = [self._marked(one) for one in kept]
-            yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
-        finally:
-            self._promised.subtract(names)
+            yield
+        except RuntimeFailure as failure:
+            for source, path in paths.items():
+                if failure.message == no_source(source, self._node_name).message:
+                    way_back = "Put the folder back, or mount its disk"
+                    raise DataGone(path, self._node_name, way_back) from failure
+            raise
 
     def _marked(self, mount: Mount) -> Mount:
         """Add the labels by which `prune` knows a volume that this node created.
@@ -149,7 +163,7 @@ class Volumes:
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
 
     async def _check(self, mount: Mount, kept: Collection[str]) -> list[str]:
-        """Fail if an external volume is missing, or if an existing volume has other options.
+        """Fail if an external or a kept volume is missing, or if a volume has other options.
 
         Return warnings about smaller differences. `kept` are the volumes that the slot's earlier
         tasks left here.
@@ -164,7 +178,8 @@ class Volumes:
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
             if mount.source in kept:
-                return [f"{name} was gone, and its data with it: the task began with a new one"]
+                restore = f"Restore it with `meshswarm volume restore {mount.source} FILE`"
+                raise DataGone(str(mount.source), self._node_name, restore)
             return []
         if differences := differences_of(mount, found):
             message = (
@@ -229,6 +244,17 @@ class Volumes:
         return await self._looks.run(
             self._engine.volumes, [*filters, container_spec.VOLUME_LABEL], is_idle
         )
+
+
+def _with_kept_paths(assignment: Assignment) -> tuple[TaskSpec, dict[str, str]]:
+    """Return the spec in which the engine creates no path that has held data, and these paths by
+    their spellings. The engine is asked, since the agent may not see the host's files."""
+    mounts, kept = assignment.spec.mounts, filter(outlasts_reboot, assignment.kept_volumes)
+    expected = set(filter(is_path, kept))
+    marked = (evolve(m, create_host_path=False) if path_of(m) in expected else m for m in mounts)
+    paths = {str(one.source): path_of(one) for one in mounts if path_of(one) in expected}
+    paths |= {path: path for path in expected}
+    return evolve(assignment.spec, mounts=tuple(marked)), paths
 
 
 def _data_among(sources: Iterable[str]) -> list[str]:

@@ -1,0 +1,57 @@
+"""Look at paths of this host. The answer has no names and no content of files."""
+
+import os
+import stat
+from pathlib import Path
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.errors import Denied, Invalid, Unavailable
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.node_links import serve_call
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.host_data import LOOK_METHOD, Content, PathLook, is_path
+
+MAX_PATHS = 10_000
+
+
+def serve_paths(endpoint: Endpoint, *, is_forbidden: bool) -> None:
+    """Answer for this host's paths, unless its settings forbid mounting them."""
+    calls = Calls("paths", 2)  # a look at a dead network mount may never return
+
+    async def look(request: Request) -> Reply:
+        paths: list[str] = codec.structure(request.body, list[str])
+        if is_forbidden:
+            raise Denied("this node forbids mounts of its paths")
+        if len(paths) > MAX_PATHS or not all(is_path(one) and "\0" not in one for one in paths):
+            raise Invalid(f"a look takes at most {MAX_PATHS:,} absolute paths")
+        found = await calls.run(lambda: [look_at(Path(one)) for one in paths])
+        return Reply([codec.unstructure(one) for one in found])
+
+    serve_call(endpoint, LOOK_METHOD, look)
+
+
+def look_at(path: Path) -> PathLook:
+    """Return what lies at the path. This blocks. Raises `Unavailable` if the disk fails."""
+    try:
+        found = path.stat()
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        identity = f"{boot_id}:{found.st_dev}:{found.st_ino}"
+        return PathLook(content=_content(path, found), identity=identity)
+    except (FileNotFoundError, NotADirectoryError):
+        return PathLook(content=Content.NOTHING)
+    except OSError as error:
+        raise Unavailable(f"cannot look at {path}: {error.strerror}") from error
+
+
+def _content(path: Path, found: os.stat_result) -> Content:
+    if stat.S_ISREG(found.st_mode):
+        return Content.DATA if found.st_size else Content.EMPTY
+    if not stat.S_ISDIR(found.st_mode):
+        return Content.SPECIAL
+    try:
+        with os.scandir(path) as entries:
+            has_data = any(one.name != "lost+found" for one in entries)
+    except PermissionError:  # a database keeps its folder to itself
+        return Content.DATA
+    return Content.DATA if has_data else Content.EMPTY

@@ -1,0 +1,183 @@
+"""Tell which mounts of a service hold data on one host, and which hold data that hosts share."""
+
+import posixpath
+from enum import Enum
+
+from attrs import evolve, frozen
+
+from meshswarm.model.rollout import UpdateOrder
+from meshswarm.model.service import Comparison, Mode, RestartCondition, ServiceSpec, TaskSpec
+from meshswarm.model.volume import LostNode, Mount, MountKind
+
+SHARED_PATHS = "meshswarm.shared-paths"
+"""The label of a service that lists, with commas, the paths that are the same on all hosts."""
+
+TOGETHER = "meshswarm.together"
+"""The label with which a service (`false`) is kept with no other one (`control.ties`)."""
+
+SPECIAL_FILES = "meshswarm.special-files"
+"""The label with the paths at which a deploy has found a socket, a pipe or a device."""
+
+LOOK_METHOD = "paths.look"
+"""The call with which a client asks an agent what lies at some paths of its host."""
+
+SOLE_WRITER_STOP_AFTER_S = 20.0
+"""The `stop_after` of the only task that writes to shared storage. It outlasts an election."""
+
+_NETWORK_TYPES = frozenset(
+    {"nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph", "glusterfs", "9p", "lustre", "beegfs"}
+    | {"ocfs2", "gfs2", "fuse.glusterfs", "fuse.sshfs", "fuse.s3fs"}
+)
+_MEMORY_TYPES = frozenset({"tmpfs", "ramfs"})
+
+_HOST_FOLDERS = (
+    *("/dev", "/proc", "/sys", "/lib/modules", "/usr/share/zoneinfo", "/usr/share/ca-certificates"),
+    *("/etc/ssl/certs", "/tmp/.X11-unix", "/var/lib/docker/containers"),
+    *(
+        f"{run}/{name}"
+        for run in ("/run", "/var/run")
+        for name in ("dbus", "udev", "systemd", "user")
+    ),
+)
+"""Folders that each host fills for itself."""
+
+_HOST_PATHS = frozenset(
+    {"/", "/etc", "/run", "/tmp", "/var", "/var/lib/docker", "/var/run", "/run/xtables.lock"}
+    | {f"/etc/{name}" for name in ("localtime", "timezone", "hosts", "hostname", "resolv.conf")}
+    | {f"/etc/{name}" for name in ("passwd", "group", "machine-id", "os-release")}
+)
+"""Paths that each host has for itself. A folder below one of them can still be a service's data."""
+
+_EMPTIED_AT_BOOT = ("/run", "/var/run", "/tmp")
+
+
+class Content(Enum):
+    """What a host has at a path."""
+
+    NOTHING = "nothing"
+    EMPTY = "empty"
+    DATA = "data"
+    SPECIAL = "special"
+    """A socket, a pipe or a device."""
+
+
+@frozen(kw_only=True)
+class PathLook:
+    """An agent's answer about one path."""
+
+    content: Content
+    identity: str = ""
+    """The same text on all nodes that see the very same folder, since they are on one host."""
+
+
+def is_path(name: str) -> bool:
+    """Return whether a name among a slot's volumes is a path of the host."""
+    return name.startswith("/")
+
+
+def is_within(path: str, folder: str) -> bool:
+    """Return whether the path is the folder itself, or lies below it."""
+    return path == folder or path.startswith(folder.rstrip("/") + "/")
+
+
+def is_of_host(path: str) -> bool:
+    """Return whether the path is a socket, a device or a part of the host's own system."""
+    is_socket = path.endswith((".sock", ".socket"))
+    return is_socket or path in _HOST_PATHS or any(is_within(path, one) for one in _HOST_FOLDERS)
+
+
+def outlasts_reboot(path: str) -> bool:
+    """Return whether a host keeps the path when it boots."""
+    return not any(is_within(path, one) for one in _EMPTIED_AT_BOOT)
+
+
+def path_of(mount: Mount) -> str:
+    """Return the host's path that the mount binds, in its shortest form; "" for other mounts."""
+    if mount.kind is not MountKind.BIND or not is_path(mount.source or ""):
+        return ""
+    return "/" + posixpath.normpath(mount.source or "").lstrip("/")
+
+
+def is_shared(mount: Mount) -> bool:
+    """Return whether a volume keeps no data on its node: it is on the network, or in memory."""
+    return _type_of(mount) in _MEMORY_TYPES or _is_on_network(mount)
+
+
+def _is_on_network(mount: Mount) -> bool:
+    if mount.driver not in (None, "", "local"):
+        return True
+    return _type_of(mount) in _NETWORK_TYPES or "addr=" in mount.driver_options.get("o", "")
+
+
+def _type_of(mount: Mount) -> str:
+    return mount.driver_options.get("type", "").lower()
+
+
+def is_shared_path(service: ServiceSpec, path: str) -> bool:
+    """Return whether the service says that all hosts have the same content at this path."""
+    return any(is_within(path, one) for one in paths_in(service, SHARED_PATHS))
+
+
+def paths_in(service: ServiceSpec, label: str) -> list[str]:
+    """Return the absolute paths that this label of the service lists."""
+    listed = (one.strip() for one in service.labels.get(label, "").split(","))
+    return [posixpath.normpath(one) for one in listed if is_path(one)]
+
+
+def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str, ...]:
+    """Return the paths of its host in which a task keeps data, by default the service's next task.
+
+    A global service has none: its tasks never change their node.
+    """
+    if service.mode.is_global:
+        return ()
+    written = (path_of(one) for one in (task or service.task).mounts if not one.read_only)
+    own = [one for one in written if one and not is_of_host(one)]
+    own = [one for one in own if one not in paths_in(service, SPECIAL_FILES)]
+    return tuple(dict.fromkeys(one for one in own if not is_shared_path(service, one)))
+
+
+def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
+    """Return the spec by which a task runs: with `stop_after` if it alone writes to shared storage.
+
+    Otherwise its successor could start on another node while it still writes to the same files.
+    """
+    if not task.mounts or task.stop_after_s is not None or not _writes_shared(service, task):
+        return task
+    if _may_run_twice(service, task) or _never_moves(service, task):
+        return task
+    return evolve(task, stop_after_s=SOLE_WRITER_STOP_AFTER_S)
+
+
+def _writes_shared(service: ServiceSpec, task: TaskSpec) -> bool:
+    return any(
+        is_shared_path(service, path_of(one)) if path_of(one) else _is_on_network(one)
+        for one in task.mounts
+        if not one.read_only
+    )
+
+
+def _may_run_twice(service: ServiceSpec, task: TaskSpec) -> bool:
+    """Return whether the service's own settings let two of its tasks write at a time."""
+    most = service.autoscale.max if service.autoscale else service.replicas
+    return (
+        service.mode is not Mode.REPLICATED
+        or most > 1
+        or task.lost_after_s is not None
+        or service.update.order is UpdateOrder.START_FIRST
+        or 0 in (service.max_unavailable, service.max_unavailable_percent)
+    )
+
+
+def _never_moves(service: ServiceSpec, task: TaskSpec) -> bool:
+    """Return whether no successor starts on another node when the task's node is silent."""
+    is_pinned = any(
+        one.key in ("node.id", "node.hostname") and one.comparison is Comparison.EQUAL
+        for one in task.constraints
+    )
+    has_data = data_paths(service, task) or any(
+        one.kind is MountKind.VOLUME and one.source and not one.external and not is_shared(one)
+        for one in task.mounts
+    )
+    waits = bool(has_data) and service.on_lost_node is LostNode.WAIT
+    return is_pinned or waits or task.restart.condition is RestartCondition.NONE

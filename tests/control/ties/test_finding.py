@@ -1,0 +1,82 @@
+"""What ties the services of a file to each other."""
+
+import pytest
+
+from meshswarm.control.ties.finding import groups_of
+from tests.support.one_host import stack_of
+
+SUBNET = "networks: {default: {ipam: {config: [{subnet: 172.28.5.0/24}]}}}"
+BRIDGE = "networks: {default: {driver_opts: {com.docker.network.bridge.name: br0}}}"
+PROXY = "networks: {proxy: {external: true}}"
+HOST = "network_mode: host"
+DATA = "volumes: ['/srv/data:/data']"
+
+
+def tied(*stacks):
+    specs = [spec for stack in stacks for spec in stack.services]
+    return {
+        " ".join(group.names).replace("shop_", ""): group.reasons() for group in groups_of(specs)
+    }
+
+
+@pytest.mark.parametrize(
+    ("top", "web", "db", "reason"),
+    [
+        ("", DATA, DATA, "share the path /srv/data"),
+        ("", "volumes: ['/srv/data/up/:/up:ro']", DATA, "share the path /srv/data"),
+        ("", "volumes: ['/srv:/srv:ro']", DATA, "share the path /srv/data"),
+        ("", "volumes: ['/srv/data/db.sock:/s']", DATA, "share the path /srv/data"),
+        (SUBNET, "", "", "are in the network shop_default, which `ipam` keeps within one host"),
+        (BRIDGE, "", "", "which `driver_opts` keeps within one host"),
+        ("networks: {default: {enable_ipv6: true}}", "", "", "`enable_ipv6` keeps within one host"),
+        (PROXY, "networks: [proxy]", "networks: [proxy]", "made by hand and ends at its host"),
+        ("", HOST, HOST, "meet in the host's network"),
+        ("", HOST, "ports: ['127.0.0.1:8080:80']", "meet at ports of their host"),
+        ("", "extra_hosts: ['host:host-gateway']", HOST, "meet at ports of their host"),
+    ],
+)
+def test_services_that_count_on_one_host_are_tied(top, web, db, reason):
+    ((names, said),) = tied(stack_of(top, web=web, db=db)).items()
+    assert (names, said.endswith(reason)) == ("db web", True)
+
+
+@pytest.mark.parametrize(
+    ("web", "db"),
+    [
+        ("", ""),
+        ("volumes: ['/srv/database:/data']", DATA),
+        ("volumes: ['/srv/data:/data:ro']", "volumes: ['/srv/data:/data:ro']"),
+        ("volumes: ['/:/host:ro']", DATA),
+        *(
+            (f"volumes: ['{p}:{p}']",) * 2
+            for p in ("/etc/localtime", "/run/docker.sock", "/dev/dri")
+        ),
+        (f"{DATA}, x-meshswarm: {{volumes: {{shared_paths: [/srv]}}}}", DATA),
+        (f"{DATA}, x-meshswarm: {{placement: {{together: false}}}}", DATA),
+        (f"{DATA}, deploy: {{mode: global}}", DATA),
+        (f"{HOST}, deploy: {{replicas: 3}}", HOST),
+        (HOST, "ports: ['8080:80']"),
+    ],
+)
+def test_other_services_are_not(web, db):
+    assert tied(stack_of(web=web, db=db)) == {}
+
+
+def test_a_network_by_hand_ties_stacks_unless_a_stack_defines_it():
+    shop, edge = (stack_of(PROXY, name, web="networks: [proxy]") for name in ("shop", "edge"))
+    assert list(tied(shop, edge)) == ["edge_web web"]
+    maker = stack_of("networks: {proxy: {name: proxy}}", "maker", web="networks: [proxy]")
+    assert tied(shop, edge, maker) == {}
+
+
+def test_a_group_takes_in_the_services_that_the_scheduler_keeps_beside_a_member():
+    stack = stack_of(
+        "volumes: {logs: {}, cache: {}}",
+        db=DATA,
+        web="volumes: ['/srv/data:/data', 'logs:/logs']",
+        shipper="volumes: ['logs:/logs']",
+        sidecar="network_mode: 'service:db'",
+        one="volumes: ['cache:/cache']",
+        other="volumes: ['cache:/cache']",
+    )
+    assert list(tied(stack)) == ["db shipper sidecar web"]
