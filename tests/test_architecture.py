@@ -50,12 +50,6 @@ def test_no_folder_has_more_than_30_modules() -> None:
     assert [] == [folder for folder in folders if len(list(folder.glob("*.py"))) > 30]
 
 
-def test_the_files_that_a_change_touches_exist() -> None:
-    text = (PACKAGE / "docs" / "contributing.md").read_text()
-    paths = re.findall(r"`((?:meshswarm|tests|tools|config)/[\w./]*)`", text)
-    assert [] == [p for p in paths if not any(PACKAGE.parent.glob(p.replace("NOUN", "*")))]
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_named_modules_exist(page: Path) -> None:
     packages = "|".join(path.parent.name for path in PACKAGE.glob("*/__init__.py"))

@@ -138,7 +138,13 @@ class Agent:
             traffic=self.traffic,
         )
         self._serve()
-        self.parts: dict[str, Work] = {
+        self.parts = self._own_parts()
+        """The work that `run` keeps going, by name."""
+        self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
+        """Functions that add their facts to each description of the node."""
+
+    def _own_parts(self) -> dict[str, Work]:
+        parts: dict[str, Work] = {
             "supervisor": self.supervisor.run,
             "reporter": self._reporter.run,
             "session": self.session.run,
@@ -146,11 +152,7 @@ class Agent:
             "prober": self._prober.run,
             "lock": self._follow_lock,
         }
-        """The work that `run` keeps going, by name."""
-        if self.traffic is not None:
-            self.parts["network"] = self.traffic.run
-        self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
-        """Functions that add their facts to each description of the node."""
+        return parts if self.traffic is None else parts | {"network": self.traffic.run}
 
     def _serve(self) -> None:
         serve_logs(self.endpoint, self.runtime_of)

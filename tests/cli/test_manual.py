@@ -147,7 +147,7 @@ def test_files_of_the_source_tree_exist() -> None:
     ours = {
         name for name in names if re.fullmatch(r"(meshswarm|tests|tools|config)/[\w./-]+", name)
     }
-    assert set() == {name for name in ours - {"tests/PACKAGE/"} if not (ROOT / name).exists()}
+    assert set() == {name for name in ours if not any(ROOT.glob(name.replace("NOUN", "*")))}
 
 
 def test_the_readme_lists_every_page() -> None:

@@ -9,6 +9,7 @@ from meshswarm.actions.checks.network_warnings import (
     pairs_apart,
     port_warnings,
 )
+from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.checks.volume_warnings import volume_warnings
 from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.control.explain.warnings import warnings_of
@@ -62,6 +63,7 @@ def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Te
         texts = {pair.text for pair in pairs}
         found = [in_one_line(stack, pairs), *(one for one in found if one not in texts)]
     _warn_of_first(found, "services lack their external networks", tell)
+    warn_of_apart(view, stack, tell)
 
 
 def traffic_warnings(view: View, stack: str) -> list[str]:

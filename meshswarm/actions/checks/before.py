@@ -7,7 +7,9 @@ not part of `store.apply`, because the result of a command in the log may never 
 from collections.abc import Sequence
 
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
+from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
+from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
 from meshswarm.actions.checks.volume_changes import changes_held_volumes, refuse_changed_volumes
 from meshswarm.actions.events import Tell
 from meshswarm.model.service import ServiceSpec
@@ -38,12 +40,13 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     """Check a stack that takes the place of all services and jobs with its name.
 
     :raises Invalid: if the entry would refuse a route.
-    :raises Conflict: if a volume or a network cannot be as the stack says.
+    :raises Conflict: if a volume, a network or a tie cannot be as the stack says.
     """
     check_routes(view, stack, tell)
     refuse_changed_volumes(view, stack.services, stack.jobs)
     if needs_check(view, stack):
         refuse_stuck(view, stack)
+    check_ties(view, specs_of(stack), names_in(view, stack.name), tell)
 
 
 def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
@@ -60,3 +63,5 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
             part = StackSpec(name=spec.stack or "", services=(spec,))
             if needs_check(view, part):
                 refuse_stuck(view, part, is_whole=False)
+        if present is None or changes_ties(present.spec, spec):
+            check_ties(view, [spec], (), tell, is_whole=False)

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 
 from meshswarm.actions.checks.network_warnings import in_words
 from meshswarm.actions.checks.volume_warnings import nodes_with
-from meshswarm.control.volumes.host_volumes import is_shared
 from meshswarm.errors import Conflict
+from meshswarm.model.host_data import is_shared
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState

@@ -6,9 +6,10 @@ Pure.
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshswarm.actions.checks.network_warnings import in_words
-from meshswarm.control.volumes.host_volumes import is_shared, volumes_of
+from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.formats.placeholders import differs_by_task
 from meshswarm.formats.wording import count
+from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.reports.wording import node_name

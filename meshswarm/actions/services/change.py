@@ -13,6 +13,7 @@ from meshswarm.actions.checks.after import (
     warn_of_volumes,
 )
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info
+from meshswarm.actions.host_paths import locate
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -86,6 +87,8 @@ async def _submit(
     before.check_services(view, _new_specs(view, commands), tell)
     if amend is not None:
         commands = await amend(client, view, commands)
+    for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
+        await client.propose(binding)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))

@@ -93,10 +93,12 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
 async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Submitted:
     """Prepare a stack whose images exist, and propose it with its configs and secrets."""
     before = await state_for(client, loaded)
-    spec = await prepare(client, before, loaded, choices, tell)
+    spec, bindings = await prepare(client, before, loaded, choices, tell)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
     await put_files(client, loaded, tell)
+    for command in bindings:
+        await client.propose(command)
     tell(Proposing())
     effects = (await client.propose(PutStack(spec=spec))).effects
     with change_accepted():

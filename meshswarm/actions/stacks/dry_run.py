@@ -61,11 +61,11 @@ async def dry_run(
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
         await foretell_builds(client, loaded, choices.rebuild, tell)
-        stack = await prepare(client, view, loaded, choices, tell)
+        stack, bindings = await prepare(client, view, loaded, choices, tell)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
-    commands = (*files, PutStack(spec=stack))
+    commands = (*files, *bindings, PutStack(spec=stack))
     effects: Effects = ()
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)

@@ -5,11 +5,13 @@ A deploy, a dry run, a plan and a simulation all come through `checked_stack`.
 
 from collections.abc import Collection
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
+from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, note
+from meshswarm.actions.host_paths import locate
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
 from meshswarm.actions.stacks.kept_files import warn_of_kept_files
@@ -19,6 +21,7 @@ from meshswarm.compose.project import Project
 from meshswarm.errors import Conflict
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec
+from meshswarm.store.commands import Command
 from meshswarm.store.view import View
 
 
@@ -75,8 +78,16 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
 
 async def prepare(
     client: Client, view: View, loaded: Loaded, choices: Choices, tell: Tell
-) -> StackSpec:
-    """Return the checked stack with the digests of its images. The cluster does not change."""
+) -> tuple[StackSpec, tuple[Command, ...]]:
+    """Return the checked stack with the digests of its images, and the commands that must come
+    before it. The cluster does not change."""
     stack = checked_stack(view, loaded, choices, tell)
     await warn_of_kept_files(client, loaded, stack.services, tell)
-    return await resolved_stack(client, stack, choices.resolve, tell)
+    located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)
+    specs = {spec.name: spec for spec in located.specs}
+    stack = evolve(
+        stack,
+        services=tuple(specs[spec.name] for spec in stack.services),
+        jobs=tuple(evolve(job, service=specs[job.service.name]) for job in stack.jobs),
+    )
+    return await resolved_stack(client, stack, choices.resolve, tell), located.commands

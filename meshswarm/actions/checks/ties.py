@@ -1,0 +1,194 @@
+"""Tell what ties new specs to a host or to each other, and refuse ties that cannot hold. Pure."""
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import combinations
+
+from meshswarm.actions.events import Tell, note, warn, warning
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.ties.finding import Group, groups_of
+from meshswarm.control.ties.groups import (
+    data_of,
+    groups_in,
+    obstacle,
+    specs_in,
+    suits_all,
+    tasks_in,
+)
+from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.errors import Conflict
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.host_data import SHARED_PATHS, TOGETHER, data_paths, path_of
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume import LostNode
+from meshswarm.reports.wording import node_name
+from meshswarm.store.view import View
+
+MOST_NAMED = 8
+"""How many services a sentence names."""
+
+_OF_ENGINE = (
+    *(
+        f"{run}/{name}"
+        for run in ("/run", "/var/run")
+        for name in ("docker.sock", "podman/podman.sock")
+    ),
+    "/var/lib/docker/containers",
+)
+"""The paths through which a container sees the other containers of its host."""
+
+_UNTIE = "if they need not meet, write `x-meshswarm: {placement: {together: false}}` under one"
+
+
+def names_in(view: View, stack: str) -> set[str]:
+    """Return the present services and jobs of a stack, whose place a deploy takes."""
+    return {spec.name for spec in specs_in(view) if spec.stack == stack}
+
+
+def groups_with(
+    view: View, specs: Sequence[ServiceSpec], gone: Collection[str] = ()
+) -> list[Group]:
+    """Return the groups that these specs will be in, once the services in `gone` are removed."""
+    names = {spec.name for spec in specs}
+    others = (one for one in specs_in(view) if one.name not in names and one.name not in gone)
+    groups = groups_of([*others, *specs], view.networks.keys())
+    return [group for group in groups if not names.isdisjoint(group.names)]
+
+
+def check_ties(
+    view: View,
+    specs: Sequence[ServiceSpec],
+    gone: Collection[str],
+    tell: Tell,
+    *,
+    is_whole: bool = True,
+) -> None:
+    """Report which services are kept together or bound by a path, and warn of what stays apart.
+
+    A cluster on one host has nothing to report. Unless the specs are a whole stack, a group may
+    be torn for a while: `docker stack deploy` changes its constraints service by service.
+
+    :raises Conflict: if tied services cannot run on one node, unless they run apart already.
+    """
+    if not _has_several_hosts(view):
+        return
+    for group in groups_with(view, specs, gone):
+        who, against = listed(group.names, most=MOST_NAMED), _against(view, group)
+        if not against:
+            tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
+            continue
+        text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
+        present = groups_in(view).get(group.names[0])
+        is_known = present is not None and {*group.names} <= {*present.names}
+        if present is None or not is_known or (is_whole and not _against(view, present)):
+            raise Conflict(text, hint=f"let them share a node; or, {_UNTIE}")
+        tell(warning(f"{text}; {_UNTIE}"))
+    if bound := [
+        f"{one.name} ({listed(paths, most=3)})" for one in specs if (paths := _binding(one))
+    ]:
+        tell(
+            note(
+                f"data in paths of the host binds {listed(bound, most=MOST_NAMED)} to the node "
+                "of the first start; for shared storage, see `meshswarm help volumes`"
+            )
+        )
+    warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
+
+
+def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether `check_ties` may judge the new spec of a service otherwise than the old."""
+
+    def facts(spec: ServiceSpec) -> object:
+        task, labels = spec.task, [spec.labels.get(key) for key in (SHARED_PATHS, TOGETHER)]
+        rules = task.constraints, task.placement, spec.replicas > 1, spec.on_lost_node
+        return task.mounts, task.networks, task.network_mode, task.ports, rules, labels
+
+    return facts(old) != facts(new)
+
+
+def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
+    """Warn of tied services that still run where they ran before they were tied."""
+    groups = {group.names: group for group in groups_in(view).values()}
+    for group in groups.values():
+        nodes = {task.node_id for task in tasks_in(view, group) if task.is_live and task.node_id}
+        is_own = any(one.stack == stack for one in group.members)
+        if is_own and len(nodes) > 1 and _has_several_hosts(view) and not _against(view, group):
+            names = " ".join(name for name in group.names if name in view.service_ids)
+            tell(
+                warning(
+                    f"{listed(group.names, most=MOST_NAMED)} run on {_names(view, nodes)}, "
+                    f"although they {group.reasons()}: "
+                    f"`meshswarm service restart {names}` joins them"
+                )
+            )
+
+
+def _has_several_hosts(view: View) -> bool:
+    nodes = view.nodes.values()
+    return len(nodes) > 1 and not all(node.description.wire.is_loopback for node in nodes)
+
+
+def _against(view: View, group: Group) -> str:
+    """Return why the group cannot run on one node; "" if it can, or if a member fits no node."""
+    nodes, data = list(view.nodes.values()), data_of(view, group)
+    if not all(any(map(suits(one.task) or bool, nodes)) for one in group.members):
+        return ""
+    if against := obstacle(group, nodes):
+        return against
+    named = {on: names for on, names in data.items() if names[0] not in view.held_volumes}
+    places = "; ".join(
+        f"{listed(names)} on {_names(view, [on])}" for on, names in sorted(named.items())
+    )
+    if len(named) > 1:
+        return f"their data is on several nodes ({places})"
+    if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
+        return f"their constraints exclude the node of their data ({places})"
+    return ""
+
+
+def _binding(spec: ServiceSpec) -> tuple[str, ...]:
+    return data_paths(spec) if spec.on_lost_node is LostNode.WAIT else ()
+
+
+def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a sentence for each service whose replicas would write one path on several hosts."""
+    tied = {name for group in groups_of(specs) for name in group.names}
+    for spec in specs:
+        paths = [one for one in _binding(spec) if "{{" not in one]
+        if paths and spec.replicas > 1 and spec.name not in tied:
+            yield (
+                f"{spec.name} has {spec.replicas} replicas that write to {listed(paths, most=3)}, "
+                "and each host has its own files there. Run one replica, or constrain it to one "
+                "node; or list shared storage in `x-meshswarm.volumes.shared_paths`"
+            )
+
+
+def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a sentence for two services with one volume whose constraints keep them apart."""
+    pinned = [one for one in specs if one.task.constraints and not one.mode.is_global]
+    for pair in combinations([one for one in pinned if volumes_of(one.task)], 2):
+        first, second = (volumes_of(one.task).keys() for one in pair)
+        both = sorted(name for name in first & second if "{{" not in name)
+        if both and (against := _against(view, Group(members=pair, ties=()))):
+            yield (
+                f"{pair[0].name} and {pair[1].name} each get a volume {both[0]} of their own, and "
+                f"do not see each other's files: {against}"
+            )
+
+
+def _engine_users(specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a sentence for each service that looks at the containers of one host only."""
+    for spec in specs:
+        path = next((one for one in map(path_of, spec.task.mounts) if one in _OF_ENGINE), None)
+        if path is not None and not spec.mode.is_global:
+            key = spec.name.removeprefix(f"{spec.stack}_")
+            yield (
+                f"{spec.name} mounts {path}, which shows only the containers of its own host. For "
+                "HTTP routes use the entry (`meshswarm help entry`); to cover every host, write "
+                "`deploy: {mode: global}`; or give the services that it must see "
+                f"`x-meshswarm: {{placement: {{affinity: [{key}]}}}}`"
+            )
+
+
+def _names(view: View, nodes: Collection[NodeId]) -> str:
+    return listed(sorted(node_name(view, one) or one for one in nodes), most=MOST_NAMED)
