@@ -53,10 +53,10 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-GC_THRESHOLD = (10_000, 10, 100)
+GC_THRESHOLD = (5_000, 2, 500)
 """The thresholds of the garbage collector, whose runs stop every thread.
 
-It inspects the young objects after 10,000 new ones, and their survivors after 100,000. Only after
+It inspects the young objects after 5,000 new ones, and their survivors after 20,000. Only after
 ten million does it inspect all objects, because that takes long with a large state. Rows contain no
 cycles, so they are freed without it.
 """
