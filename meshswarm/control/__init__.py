@@ -1,8 +1,9 @@
 """Decide what the leader changes in the cluster.
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
-of a pass: `volumes` (which only records), `nodes` and `jobs`; then for each service `services`
-(with `rollouts`), `scheduling` and `services.reaper`; at last an explanation for each waiting task.
+of a pass: `owners` and `volumes` (which only record), `nodes` and `jobs`; then for each service
+`services` (with `rollouts`), `scheduling` and `services.reaper`; at last an explanation for each
+waiting task.
 
 *Invariants:*
 

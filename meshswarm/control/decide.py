@@ -10,6 +10,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import give_up_tasks, revisit_replaced
 from meshswarm.control.nodes.misplaced_tasks import move_misfits
 from meshswarm.control.nodes.states import judge
+from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
 from meshswarm.control.scheduling.followers import with_followers
@@ -101,6 +102,7 @@ def _decided(
 ) -> Decision:
     """Make one attempt at the pass: run all its steps in order."""
     view = state.before
+    record_owners(state, dirty)
     note_volumes(state, dirty)
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     judged = judge(state, liveness, policy)

@@ -1,10 +1,10 @@
 """Define the options that give a container power over its host. A node can forbid them (`[agent]
 forbid`)."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
-from meshswarm.model.network import NetworkMode
+from meshswarm.model.network import ENCRYPTED, MTU, NetworkMode, NetworkUse
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume import Mount, MountKind
 
@@ -23,22 +23,64 @@ POWERS = (
 """The options that a node can forbid, by their names in Compose. `bind` means host paths in
 `volumes`."""
 
-_HOOKS = ("post_start", "pre_start", "pre_stop")
+OWN_LABELS = "io.meshswarm."
+"""The prefix of the labels by which an agent knows its containers, and the hooks to run in them."""
+
+HARMLESS_OPTIONS = frozenset(
+    """blkio_config cap_drop cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime
+    cpu_shares cpuset dns dns_opt dns_search domainname extra_hosts group_add hostname init
+    isolation mac_address mem_swappiness memswap_limit oom_kill_disable oom_score_adj read_only
+    shm_size stdin_open storage_opt sysctls tmpfs tty ulimits""".split()  # noqa: SIM905
+)
+"""Options that give no power with any value. Engines accept only the `sysctls` of a container's own
+namespaces."""
+
+_OWN_NAMESPACES = ("", "private", "shareable", "none")
+
+POWER_OF_OPTION: Mapping[str, tuple[str, Callable[[Any], bool]]] = {
+    **dict.fromkeys(
+        ("post_start", "pre_start", "pre_stop"),
+        ("privileged", lambda hooks: any(hook.get("privileged") for hook in hooks)),
+    ),
+    **{name: (name, lambda mode: mode not in _OWN_NAMESPACES) for name in _NAMESPACES},
+    **dict.fromkeys(("devices", "device_cgroup_rules", "gpus"), ("devices", bool)),
+    # Annotations instruct the low-level runtime, which is what confines the container.
+    **dict.fromkeys(("annotations", "runtime"), ("security_opt", bool)),
+    "cap_add": ("cap_add", bool),
+    "cgroup_parent": ("cgroup", bool),
+    "logging": ("bind", lambda given: any(map(_is_path, given.get("options", {}).values()))),
+    "privileged": ("privileged", bool),
+    "security_opt": ("security_opt", lambda given: any(map(_loosens, given))),
+}
+"""The power that each other option can give, and whether a value asks for it."""
+
+_UNKNOWN = ("privileged", lambda _: True)
+
+_OTHER_STORAGE = ("nfs", "nfs4", "cifs", "smb3", "ceph", "tmpfs")
+"""The file systems whose `device` is no path or disk of the host."""
+
+_PLAIN_BRIDGE = frozenset(
+    f"com.docker.network.bridge.{name}"
+    for name in ("enable_icc", "enable_ip_masquerade", "host_binding_ipv4")
+) | {ENCRYPTED, MTU}
+
+_PLAIN_ENDPOINT = {"ipv4_address", "ipv6_address", "mac_address", "link_local_ips", "driver_opts"}
 
 
 def powers_of(spec: TaskSpec) -> frozenset[str]:
-    """Return the powers over its host that a task asks for, by their names in `POWERS`."""
-    options = spec.options
-    hooks = (hook for name in _HOOKS for hook in options.get(name, ()))
-    found = {name: options.get(name) == "host" for name in _NAMESPACES} | {
-        "bind": any(_is_of_host(mount) for mount in spec.mounts),
-        "cap_add": bool(options.get("cap_add")),
-        "devices": bool(options.get("devices") or options.get("device_cgroup_rules")),
+    """Return the powers over its host that a task asks for, by their names in `POWERS`.
+
+    Only what is known to stay within the container needs no power.
+    """
+    found = {
+        "bind": not all(map(_is_own_storage, spec.mounts)),
         "network_mode": spec.network_mode is NetworkMode.HOST
-        or any(use.external and use.name == NetworkMode.HOST.value for use in spec.networks),
-        "privileged": bool(options.get("privileged")) or any(h.get("privileged") for h in hooks),
-        "security_opt": any(_loosens(one) for one in options.get("security_opt", ())),
+        or not all(map(_is_own_network, spec.networks)),
+        "privileged": any(key.startswith(OWN_LABELS) for key in spec.labels),
     }
+    for name in spec.options.keys() - HARMLESS_OPTIONS:
+        power, asks = POWER_OF_OPTION.get(name, _UNKNOWN)
+        found[power] = found.get(power) or asks(spec.options[name])
     return frozenset(name for name, is_asked in found.items() if is_asked)
 
 
@@ -60,11 +102,33 @@ def forbidden_in(spec: TaskSpec, forbidden: Collection[str]) -> list[str]:
     return sorted(powers_of(spec) & frozenset(forbidden)) if forbidden else []
 
 
-def _is_of_host(mount: Mount) -> bool:
-    """Return whether the mount shows a path of the host. A volume's driver options can do so
-    too."""
-    is_disguised = "bind" in mount.driver_options.get("o", "").split(",")
-    return mount.kind is MountKind.BIND or is_disguised
+def _is_own_storage(mount: Mount) -> bool:
+    """Return whether the mount is known to show no path or disk of the host."""
+    if mount.kind is not MountKind.VOLUME:
+        return mount.kind in (MountKind.TMPFS, MountKind.IMAGE)
+    options = mount.driver_options
+    if "/" in (mount.source or ""):  # an engine may take the name for a path
+        return False
+    if mount.driver not in (None, "local"):  # only the plug-in knows what its options mean
+        return not options
+    # With one of these flags the kernel ignores the type. A placeholder could become one.
+    flags = options.get("o", "")
+    is_bound = "{{" in flags or not {"bind", "rbind", "remount"}.isdisjoint(flags.split(","))
+    return options.keys() <= {"size"} or (options.get("type") in _OTHER_STORAGE and not is_bound)
+
+
+def _is_own_network(use: NetworkUse) -> bool:
+    """Return whether the network is a bridge of its own, or one that an operator has made."""
+    if not use.endpoint.keys() <= _PLAIN_ENDPOINT:
+        return False
+    if use.external:
+        return use.name != NetworkMode.HOST.value
+    return use.driver in ("bridge", "overlay") and use.driver_options.keys() <= _PLAIN_BRIDGE
+
+
+def _is_path(value: object) -> bool:
+    """Return whether an option of a logging driver names a file or socket of the host."""
+    return str(value).startswith(("/", "unix://", "unixgram://"))
 
 
 def _loosens(option: str) -> bool:

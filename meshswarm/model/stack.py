@@ -33,3 +33,21 @@ class Stack:
     configs: tuple[str, ...] = ()
     """Configs that are removed with the stack."""
     secrets: tuple[str, ...] = ()
+
+
+@frozen(kw_only=True)
+class Owner:
+    """The stack to which an object belongs. The row outlives the stack, as a volume's data does."""
+
+    kind: str
+    """`volume`, or `stack` for the name of a stack itself."""
+    name: str
+    """A volume's name may have placeholders for the task or node."""
+    stack: str
+    """Empty if a service outside all stacks has defined the object."""
+    version: Version = Version(0)
+
+    @property
+    def key(self) -> str:
+        """Return `KIND/NAME`, which is unique in the cluster."""
+        return f"{self.kind}/{self.name}"

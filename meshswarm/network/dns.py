@@ -142,10 +142,9 @@ def _meanings(asker: Asker, name: str) -> Iterator[tuple[str, Mapping[str, str]]
     for network, own in asker.addresses.items():
         if name.endswith(ending := f".{network.lower()}"):
             places.append((name.removesuffix(ending), {network: own}))
-    for wanted, networks in places:
-        if asker.stack:
-            yield f"{wanted}.{asker.stack.lower()}", networks
-        yield wanted, networks
+    if asker.stack:
+        yield from ((f"{wanted}.{asker.stack.lower()}", networks) for wanted, networks in places)
+    yield from places
 
 
 def _network_of(served: Served, address: str) -> str | None:

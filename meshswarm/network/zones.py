@@ -1,6 +1,6 @@
 """List the names in a node's networks, and the tasks that may ask for them."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import EndpointMode, Network
@@ -21,33 +21,51 @@ def _zone_of(outlook: Outlook, network: Network) -> Zone:
     """Return the names of a network. A name of several services has the addresses of all."""
     names: dict[str, Name] = {}
     pointers: dict[str, str] = {}
-    members: list[Endpoint] = []
-    for service_id, virtual in sorted(network.services.items()):
-        service = outlook.routes.services.get(service_id)
-        if service is None:
-            continue
-        tasks = outlook.in_network(service_id, network)
+    containers: dict[str, list[Endpoint]] = {}
+    routes = (outlook.routes.services.get(service_id) for service_id in sorted(network.services))
+    services = [one for one in routes if one is not None]
+    may_have = _name_rule(services)
+    for service in services:
+        tasks = outlook.in_network(service.id, network)
         tasks = [one for one in tasks if one.standing is not Standing.LOST]
-        members += tasks
         own = {text.lower().rstrip("."): name for text, name in _names(service, network, tasks)}
         for text, name in own.items():
-            names[text] = _merged(names[text], name) if text in names else name
+            if may_have(service, text):
+                names[text] = _merged(names[text], name) if text in names else name
+        for one in tasks if network.name != ENTRY else ():
+            for text in {f"{x}{end}".lower() for x in one.names for end in _endings(service)}:
+                if may_have(service, text):
+                    containers.setdefault(text, []).append(one)
         pointers |= {one.addresses[network.name]: _task_name(service, one) for one in tasks}
-        pointers |= {virtual: service.name} if virtual else {}
-    names = _container_names(network, members) | names
+        if virtual := network.services[service.id]:
+            pointers[virtual] = service.name
+    for text, some in containers.items():
+        found = tuple(one.addresses[network.name] for one in chosen(some) or some)
+        names.setdefault(text, Name(tasks=found))
     return Zone(subnet=network.subnet, internal=network.internal, names=names, pointers=pointers)
 
 
-def _container_names(network: Network, tasks: Sequence[Endpoint]) -> dict[str, Name]:
-    """Return the names by which these containers know themselves."""
-    named: dict[str, list[Endpoint]] = {}
-    for one in tasks:
-        for text in {text.lower() for text in one.names}:
-            named.setdefault(text, []).append(one)
-    return {
-        text: Name(tasks=tuple(one.addresses[network.name] for one in chosen(some) or some))
-        for text, some in named.items()
-    }
+def _name_rule(services: Sequence[ServiceRoute]) -> Callable[[ServiceRoute, str], bool]:
+    """Return the test of whether a service may have a name among these services.
+
+    A task asks for `NAME.STACK` before `NAME`. So names that end in a stack are kept for that
+    stack, and so are the full names of its services.
+    """
+    stacks = {one.stack.lower() for one in services if one.stack}
+    full = {one.name.lower(): one.stack.lower() for one in services if one.stack}
+
+    def may_have(service: ServiceRoute, text: str) -> bool:
+        endings = (text[at + 1 :] for at, sign in enumerate(text) if sign == ".")
+        owner = full.get(text.removeprefix("tasks.")) or next(
+            (ending for ending in endings if ending in stacks), None
+        )
+        return owner in (None, (service.stack or "").lower())
+
+    return may_have
+
+
+def _endings(service: ServiceRoute) -> tuple[str, ...]:
+    return ("", f".{service.stack}") if service.stack else ("",)
 
 
 def _names(
@@ -65,7 +83,7 @@ def _names(
     if network.name == ENTRY:  # all stacks share it, and `web` must not lead to another stack
         yield service.name, whole
         return
-    endings = ("", f".{service.stack}") if service.stack else ("",)
+    endings = _endings(service)
     for text in (service.short_name, service.name, *service.aliases.get(network.name, ())):
         for ending in endings:
             yield f"{text}{ending}", whole
@@ -75,10 +93,8 @@ def _names(
         replicas.setdefault(_task_name(service, one), []).append(one)
     for text, some in replicas.items():
         replica, slot = Name(tasks=addresses(chosen(some) or some)), some[0].slot
-        yield text, replica
-        if slot:
-            yield f"{service.name}.{slot}", replica
-            yield from ((f"{service.short_name}.{slot}{ending}", replica) for ending in endings)
+        texts = [text, *(f"{one}.{slot}" for one in (service.name, service.short_name) if slot)]
+        yield from ((f"{one}{ending}", replica) for one in texts for ending in endings)
 
 
 def _task_name(service: ServiceRoute, task: Endpoint) -> str:

@@ -1,7 +1,7 @@
 """Check whether a client may propose a command: by its role, and by the stacks it is limited to.
 
-What belongs to a stack is named `STACK_NAME`. If both `shop` and `shop_eu` are stacks, then
-`shop_eu_web` belongs to `shop_eu`.
+This module finds the objects that a command touches. `lookups.owners` knows their stacks, and
+`guards` says what else a spec may ask for.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -10,21 +10,22 @@ from attrs import evolve, frozen
 
 from meshswarm.entry.services import served_labels, shared_ports, trespasses
 from meshswarm.errors import Denied
-from meshswarm.ids import JobId, ServiceId
+from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.access import Access, AccessRole, Need, check_role
 from meshswarm.model.autoscale import Metric
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.volume import MountKind
 from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
+from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
+from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.owners import NETWORK, VOLUME, Owners, uses_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
-from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
@@ -33,10 +34,13 @@ from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.view import View
 
+_OF_ENTRY = ("service", "job", "config", NETWORK)
+"""The kinds of objects that have the name `ENTRY`."""
+
 
 @frozen
 class Touched:
-    """An object that a command changes or uses. `stack` is None if its name says the stack."""
+    """An object that a command changes or uses. `stack` is None if `Owners` must find it."""
 
     kind: str
     name: str
@@ -45,14 +49,23 @@ class Touched:
 
 def check_command(command: Command, client: str, access: Access, view: View) -> None:
     """Raise `Denied` if a client with this access may not propose the command."""
+    owners = Owners(view, access.stacks)
+    guard = SpecGuard(owners, client, access.stacks)
     for one in _each(command):
         check_role(client, access, Need(REGISTRY[type(one)].needs, f"`{in_words(one, view)}`"))
-        if access.role is not AccessRole.ADMIN:
-            _check_queries(one, client, access, view)
-        if access.stacks:
-            check_stacks(touched_by(one, view), client, access, view)
-            for spec in _new_specs(one, view):
-                _check_hosts(spec, client, access, view)
+        if access.role is AccessRole.ADMIN:
+            continue
+        _check_queries(one, client, access, view)
+        _check_touched(touched_by(one, view), client, access, owners)
+        if access.stacks and isinstance(one, commands.PutStack):
+            guard.check_fields(one.spec, f"stack {one.spec.name}")
+        for spec in _new_specs(one, view):
+            _check_entry_ports(spec, client, access, view)
+            used = [use for use in _used_by(spec, owners) if not guard.keeps(use.kind, use.name)]
+            _check_touched(used, client, access, owners)
+            if access.stacks:
+                _check_hosts(spec, client, access, owners)
+                guard.check(spec)
 
 
 def _check_queries(command: Simple, client: str, access: Access, view: View) -> None:
@@ -60,8 +73,7 @@ def _check_queries(command: Simple, client: str, access: Access, view: View) -> 
 
     The leader reaches addresses that tasks do not, and every client sees the result of a query.
     """
-    jobs = command.spec.jobs if isinstance(command, commands.PutStack) else ()
-    for spec in (*_new_specs(command, view), *(job.service for job in jobs)):
+    for spec in _new_specs(command, view):
         present = view.service_named(spec.name)
         if _query_of(spec) not in (None, present and _query_of(present.spec)):
             what = f"setting the URL or query of the target `prometheus` of {spec.name}"
@@ -73,22 +85,23 @@ def _query_of(spec: ServiceSpec) -> tuple[str, str] | None:
     return None if target is None else (target.url, target.query)
 
 
-def _check_hosts(spec: ServiceSpec, client: str, access: Access, view: View) -> None:
-    """Raise `Denied` if the service could get requests for a stack that is not the client's."""
+def _check_entry_ports(spec: ServiceSpec, client: str, access: Access, view: View) -> None:
+    """Raise `Denied` if the service would take a port from the HTTP entry."""
     if (entry := view.service_named(ENTRY)) and (ports := shared_ports(spec, entry.spec)):
+        limit = f"may only change {', '.join(access.stacks)}" if access.stacks else "is no admin"
         raise Denied(
-            f"port {ports[0]} belongs to the HTTP entry, and {client} may only change "
-            f"{', '.join(access.stacks)}",
+            f"port {ports[0]} belongs to the HTTP entry, and {client} {limit}",
             hint="give the service a route instead: meshswarm help entry",
         )
+
+
+def _check_hosts(spec: ServiceSpec, client: str, access: Access, owners: Owners) -> None:
+    """Raise `Denied` if the service could get requests for a stack that is not the client's."""
+    view = owners.view
     present = view.service_named(spec.name)
     if present is not None and served_labels(present.spec) == served_labels(spec):
         return
-    others = (
-        one.spec
-        for one in view.services.values()
-        if (one.spec.stack or stack_of(one.spec.name, access.stacks, view)) not in access.stacks
-    )
+    others = (one for one in owners.specs if owners.of_spec(one) not in access.stacks)
     if why := next(trespasses(spec, others), ""):
         raise Denied(
             f"{why}, and {client} may only change {', '.join(access.stacks)}",
@@ -97,10 +110,11 @@ def _check_hosts(spec: ServiceSpec, client: str, access: Access, view: View) -> 
 
 
 def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
-    """Yield the specs that services would have after the command."""
+    """Yield the specs that services and jobs would have after the command."""
     match command:
         case commands.PutStack(spec=stack):
             yield from stack.services
+            yield from (job.service for job in stack.jobs)
         case commands.PutService(spec=spec):
             yield spec
         case docker_commands.PostService():
@@ -121,10 +135,20 @@ def _posted_specs(command: docker_commands.PostService, view: View) -> Iterator[
 
 
 def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: View) -> None:
-    """Raise `Denied` if an object belongs to none of the stacks to which the access is limited."""
+    """Raise `Denied` if an object belongs to none of the stacks to which the access is limited, or
+    if it belongs to the HTTP entry and the client is no admin."""
+    _check_touched(touched, client, access, Owners(view, access.stacks))
+
+
+def _check_touched(touched: Iterable[Touched], client: str, access: Access, owners: Owners) -> None:
     for one in touched:
-        stack = one.stack or stack_of(one.name, access.stacks, view)
-        if access.stacks and stack not in access.stacks:
+        if not access.stacks:
+            if one.name == ENTRY and one.kind in _OF_ENTRY:
+                need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {one.kind}")
+                check_role(client, access, need)
+            continue
+        stack = owners.of(one.kind, one.name) if one.stack is None else one.stack
+        if stack not in access.stacks:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(
@@ -136,17 +160,12 @@ def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: 
 
 
 def stack_of(name: str, stacks: Collection[str], view: View) -> str | None:
-    """Return the stack that the object's name begins with: one of `stacks`, or one that exists."""
-    stack, separator, _ = name.rpartition("_")
-    while separator:
-        if stack in stacks or stack in view.stacks:
-            return stack
-        stack, separator, _ = stack.rpartition("_")
-    return None
+    """Return the stack for which the name is reserved: one of `stacks`, or one of the cluster."""
+    return Owners(view, stacks).by_name(name) or None
 
 
 def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901, PLR0912 -- a table
-    """Yield the objects that a command for the role `DEPLOY` changes or uses.
+    """Yield the objects that a command for the role `DEPLOY` changes.
 
     An object that does not exist is not touched: the command is then refused, or was carried out
     before and is repeated.
@@ -200,8 +219,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_transfer(command, view)
         case volume_commands.BindPaths(service=name):
             yield service_named(name, view)
-        case volume_commands.ForgetVolumes(names=names):
-            yield from (Touched("volume", name) for name in names)
+        case volume_commands.ForgetVolumes(node_id=node_id, names=names):
+            yield from _of_volumes(node_id, names, view)
         case _:
             raise AssertionError(f"{type(command).__name__} is not for the role `deploy`")
 
@@ -237,11 +256,11 @@ def _of_transfer(
 ) -> Iterator[Touched]:
     """Yield the volumes, and the services that would be stopped."""
     if isinstance(command, transfer_commands.BeginTransfer):
-        yield from (Touched("volume", name) for name in command.names)
+        yield from _of_volumes(command.source, command.names, view)
         for task in tasks_using(view, command.source, command.names):
-            yield service_named(task.service_name, view)
+            yield Touched("service", task.service_name, task.stack)
     elif (row := view.volume_transfers.get(command.id)) is not None:
-        yield from (Touched("volume", name) for name in row.names)
+        yield from _of_volumes(row.source, row.names, view)
 
 
 def _of_stack(spec: StackSpec, view: View) -> Iterator[Touched]:
@@ -263,18 +282,30 @@ def _of_job(spec: JobSpec, view: View) -> Iterator[Touched]:
 
 
 def _of_service(spec: ServiceSpec, view: View) -> Iterator[Touched]:
-    """Yield the service, its stack, and everything of other owners that its tasks would use."""
     yield service_named(spec.name, view)
     if spec.stack is not None:
         yield Touched("stack", spec.stack, spec.stack)
-    for use in spec.task.files:
-        yield Touched(use.kind.value, use.source)
-    for mount in spec.task.mounts:
-        if mount.kind is MountKind.VOLUME and mount.source is not None:
-            yield Touched("volume", name_for(mount.source, spec.name, "1"))
+
+
+def _used_by(spec: ServiceSpec, owners: Owners) -> Iterator[Touched]:
+    """Yield the objects whose data the service's tasks would reach."""
+    for (kind, name), _ in uses_of(spec):
+        if kind == VOLUME:
+            yield from (Touched(kind, one) for one in sorted(owners.volumes_meant(name)))
+        elif kind != NETWORK:
+            yield Touched(kind, name)
     if spec.backup is not None:
-        yield Touched("volume", spec.backup.volume)
-        if spec.backup.service is not None:
-            yield service_named(spec.backup.service, view)
-    if spec.task.network_service is not None:
-        yield service_named(spec.task.network_service, view)
+        yield Touched(VOLUME, spec.backup.volume)
+    for other in (spec.backup.service if spec.backup else None, spec.task.anchor_service):
+        if other is not None:
+            yield service_named(other, owners.view)
+
+
+def _of_volumes(node_id: NodeId, names: Iterable[str], view: View) -> Iterator[Touched]:
+    """Yield these volumes of a node. A path of the host belongs to the slots that it binds."""
+    for name in names:
+        if name.startswith("/"):
+            slots = bound_by(view, node_id, {name})
+            yield from (Touched("path", name, Owners(view).of_slot(held)) for held in slots)
+        else:
+            yield Touched(VOLUME, name)

@@ -29,6 +29,7 @@ from meshswarm.store.handlers import (
     members,
     networks,
     nodes,
+    owners,
     placements,
     pools,
     registries,
@@ -51,6 +52,7 @@ from meshswarm.store.topics import locks as lock_commands
 from meshswarm.store.topics import members as member_commands
 from meshswarm.store.topics import networks as network_commands
 from meshswarm.store.topics import nodes as node_commands
+from meshswarm.store.topics import owners as owner_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
@@ -280,6 +282,9 @@ REGISTRY: Mapping[type, Row] = {
     job_commands.ForgetRun: Row(jobs.forget_run, "forget run {service_id}"),
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
+    ),
+    owner_commands.RecordOwners: Row(
+        owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),

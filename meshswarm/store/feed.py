@@ -31,7 +31,7 @@ from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
-from meshswarm.model.stack import Stack
+from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -78,6 +78,7 @@ class Delta:
     notifications: tuple[Notification, ...] = ()
     scalings: tuple[Scaling, ...] = ()
     node_pools: tuple[NodePool, ...] = ()
+    owners: tuple[Owner, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

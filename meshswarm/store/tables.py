@@ -25,7 +25,7 @@ from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
-from meshswarm.model.stack import Stack
+from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -66,6 +66,7 @@ class Table(Enum):
     NOTIFICATIONS = "notifications"
     SCALINGS = "scalings"
     NODE_POOLS = "node_pools"
+    OWNERS = "owners"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -91,6 +92,7 @@ PlainRow = (
     | Notification
     | Scaling
     | NodePool
+    | Owner
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -141,5 +143,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NOTIFICATIONS: PlainTable(Notification, attrgetter("id")),
     Table.SCALINGS: PlainTable(Scaling, attrgetter("service_id")),
     Table.NODE_POOLS: PlainTable(NodePool, attrgetter("name")),
+    Table.OWNERS: PlainTable(Owner, attrgetter("key")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

@@ -31,7 +31,7 @@ from meshswarm.model.node_pool import NodePool
 from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
-from meshswarm.model.stack import Stack
+from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -113,6 +113,8 @@ class View:
     notifications: Map[str, Notification] = Map()
     scalings: Map[ServiceId, Scaling] = Map()
     node_pools: Map[str, NodePool] = Map()
+    owners: Map[str, Owner] = Map()
+    """By `KIND/NAME`."""
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()

@@ -1,7 +1,7 @@
 """Clients that the state names: each may do what its row says, until the row is removed."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -12,9 +12,10 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.store.commands import PutConfig
+from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table
+from tests.support.builders import service_spec
 from tests.support.managers import Managers, managers, until
 
 ADMIN, ANNA = keys.generate(), keys.generate()
@@ -71,3 +72,24 @@ async def test_a_client_may_do_what_its_row_says_until_it_is_removed(tmp_path: P
                     await anna.read(Table.CONFIGS)
             with pytest.raises(Denied, match="can never return"):
                 await let(admin, cluster, Access())
+
+
+async def test_the_role_view_gets_no_value_of_a_variable_by_any_way_of_reading(tmp_path):
+    def put(value):
+        return PutService(spec=service_spec("db", replicas=0, environment={"PASSWORD": value}))
+
+    async with managers(tmp_path, clients=(KNOWN,)) as cluster:
+        await cluster.leads()
+        async with client(cluster, ADMIN) as admin:
+            await admin.propose(put("hunter1"))
+            await let(admin, cluster, Access(role=AccessRole.VIEW))
+            async with client(cluster, ANNA) as anna, aclosing(anna.watch()) as watch:
+                seen = [await anext(watch)]
+                await admin.propose(put("hunter2"))
+                while seen[-1].service_named("db").revision < 2:
+                    seen.append(await anext(watch))
+                service = seen[-1].service_named("db")
+                seen += [await anna.read(), await anna.row(Table.SERVICES, service.id)]
+            assert service.spec.task.environment == {"PASSWORD": "(hidden)"}
+            assert "hunter" not in repr(seen)
+            assert "hunter2" in repr(await admin.read())

@@ -1,5 +1,8 @@
 """The names that a node's resolver gets."""
 
+import pytest
+from attrs import evolve
+
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.served import Name
 from meshswarm.network.zones import askers_of, zones_of
@@ -48,3 +51,19 @@ def test_a_containers_own_names_lead_to_it_but_hide_no_service():
     found = names(task(1, 1, names=("web",)), task(2, 2, Standing.UNHEALTHY, names=("Rabbit-2",)))
     assert Name(tasks=(TWO,)) == found["rabbit-2"]
     assert Name(tasks=(ONE,), virtual=("10.208.20.1",)) == found["web"]
+
+
+@pytest.mark.parametrize("alias", ["db.bank", "DB.Bank.", "tasks.db.bank", "bank_db", "db.2.bank"])
+def test_no_name_of_a_service_or_container_ends_in_another_stack(alias):
+    bank = evolve(service("db"), name="bank_db", stack="bank")
+    services = [service("web", aliases={NET: (alias,)}), bank]
+    found = names(task(1, 1, names=(alias, "new.bank")), task(2, 2, of="db"), services=services)
+    assert (TWO,) == found[alias.lower().rstrip(".")].tasks
+    assert "new.bank" not in found
+
+
+def test_a_stack_has_the_names_of_its_replicas_and_containers_for_itself():
+    bank = evolve(service("db"), name="bank_db", stack="bank")
+    services = [service("web", aliases={NET: ("mq", "bank-db-2")}), bank]
+    found = names(task(1, 1), task(2, 2, of="db", names=("mq",)), services=services)
+    assert (TWO,) == found["mq.bank"].tasks == found["bank-db-2.bank"].tasks

@@ -12,6 +12,7 @@ from meshswarm.api.exchange import TooLarge, Unclassified, backend_of, refusal
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.model.access import AccessRole, Need
+from meshswarm.store.guards.variables import readable_view
 from meshswarm.store.lookups.docker_swarm import is_swarm_active
 from meshswarm.store.view import View
 
@@ -57,9 +58,10 @@ def version_of(request: HTTPConnection) -> tuple[int, ...]:
 
 
 async def state_for(request: HTTPConnection, need: Need = LOOKING) -> View:
-    """Check the caller's role, and return a state with all acknowledged changes."""
-    caller_of(request, need)
-    return await backend_of(request).read()
+    """Check the caller's role, and return a state with all acknowledged changes, as far as the
+    caller may read it."""
+    access = caller_of(request, need).access
+    return readable_view(await backend_of(request).read(), access)
 
 
 def client_for(request: HTTPConnection, need: Need = CHANGING) -> Client:

@@ -18,7 +18,7 @@ from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.entry import STATUS
 from meshswarm.model.task import Task
-from meshswarm.store.command_access import check_stacks, service_named
+from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.view import View
 
 USERS = frozenset({PeerRole.CLIENT, PeerRole.MANAGER})
@@ -121,7 +121,8 @@ class Relay:
         change."""
         view, peer = self._driver.feed.view, request.peer
         task = _task(view, request)
-        check_stacks([service_named(task.service_name, view)], peer.name, peer.access, view)
+        service = Touched("service", task.service_name, task.stack)
+        check_stacks([service], peer.name, peer.access, view)
 
     # --- ways ---------------------------------------------------------------------------------
 

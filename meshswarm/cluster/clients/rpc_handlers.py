@@ -5,7 +5,7 @@ that need an agent through `relay`.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 
 from meshswarm.answers import FileRow
@@ -27,7 +27,8 @@ from meshswarm.model.file import FileKind
 from meshswarm.model.image_messages import DAMAGED
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Command, RegisterNode, ReportTasks, decode_command, group_of
-from meshswarm.store.feed import delta_of, shares_of
+from meshswarm.store.feed import Delta, delta_of, shares_of
+from meshswarm.store.guards.variables import readable_delta, readable_view
 from meshswarm.store.handlers.files import listing
 from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
@@ -152,8 +153,7 @@ class RpcHandlers:
             _check_agent(peer, command)
             return
         # This manager may be behind the change that created an object of the command.
-        view = await self._proposals.read() if peer.access.stacks else self._driver.feed.view
-        check_command(command, peer.name, peer.access, view)
+        check_command(command, peer.name, peer.access, await self._proposals.read())
 
     async def _submit_reports(self, reports: list[tuple[bytes, str]]) -> Sequence[Outcome]:
         """Put the reports of several agents into one log entry."""
@@ -215,7 +215,7 @@ class RpcHandlers:
     async def _read(self, request: Request) -> Reply:
         """Return a copy of the tables, or tell a client that can stream a large one to do so."""
         tables = visible(request.peer, _tables(request.body))
-        view = await self._proposals.read()
+        view = readable_view(await self._proposals.read(), request.peer.access, tables)
         can_stream = isinstance(request.body, dict) and request.body.get("can_stream") is True
         if can_stream and Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
             return Reply({"stream": True})
@@ -228,16 +228,14 @@ class RpcHandlers:
         if not view.index:  # a new or wiped disk says nothing about the cluster
             raise Unavailable(f"{self._name} has no data yet")
         yield Chunk(self._name)
-        async for part in self._copied(view, tables):
+        async for part in self._copied(readable_view(view, request.peer.access, tables), tables):
             yield Chunk(None, (part,))
 
     async def _rows(self, request: Request) -> Reply:
         keys = _keys(request.body)
         check_keys(request.peer, keys)
-        return self._found(await self._proposals.read(), keys)
-
-    def _found(self, view: View, keys: Collection[Key]) -> Reply:
-        rows = codec.unstructure(delta_of(view, keys, ALL))
+        delta = delta_of(await self._proposals.read(), keys, ALL)
+        rows = codec.unstructure(readable_delta(delta, request.peer.access))
         return Reply(None, (codec.dumps_in_order(rows), *self._elsewhere()))
 
     async def _files(self, request: Request) -> Reply:
@@ -266,27 +264,28 @@ class RpcHandlers:
         with self._driver.feed.watching(tables) as watch:
             while True:
                 await watch.wait()
-                async with aclosing(self._pieces(*watch.take(), tables)) as pieces:
+                changes = self._pieces(*watch.take(), tables, request.peer.access)
+                async with aclosing(changes) as pieces:
                     async for piece in pieces:
                         yield piece
 
     async def _pieces(
-        self, view: View, keys: frozenset[Key] | None, tables: frozenset[Table]
+        self, view: View, keys: frozenset[Key] | None, tables: frozenset[Table], access: Access
     ) -> AsyncGenerator[Chunk]:
         """Yield the pieces that bring a watcher's copy up to this view."""
         if keys is None:
-            async for part in self._copied(view, tables):
+            async for part in self._copied(readable_view(view, access, tables), tables):
                 yield Chunk(["copy", False], (part,))
             yield Chunk(["copy", True])
             return
         last: list[Key] = []
         for share in shares_of(view, keys, tables, DELTA_ROWS):
             if last:
-                yield _delta(view, last, tables, is_whole=False)
+                yield _delta(readable_delta(delta_of(view, last, tables), access), is_whole=False)
             last = share
             await self._turns.next()
         if last:
-            yield _delta(view, last, tables, is_whole=True)
+            yield _delta(readable_delta(delta_of(view, last, tables), access), is_whole=True)
             await asyncio.sleep(GATHER_S)
 
     async def _copied(self, view: View, tables: frozenset[Table]) -> AsyncIterator[bytes]:
@@ -324,10 +323,9 @@ class RpcHandlers:
             yield Chunk(line)
 
 
-def _delta(view: View, keys: Sequence[Key], tables: frozenset[Table], *, is_whole: bool) -> Chunk:
+def _delta(delta: Delta, *, is_whole: bool) -> Chunk:
     """Return a watcher's next piece. The last piece of a change completes the watcher's copy."""
-    delta = codec.dumps_in_order(codec.unstructure(delta_of(view, keys, tables)))
-    return Chunk(["delta", is_whole], in_parts(delta))
+    return Chunk(["delta", is_whole], in_parts(codec.dumps_in_order(codec.unstructure(delta))))
 
 
 def _file_kind(request: Request) -> FileKind:

@@ -8,7 +8,7 @@ from meshswarm.formats import codec
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.volume_backup import BackupSource, Upload, name_parts
-from meshswarm.store.command_access import Touched, check_stacks, service_named
+from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.lookups.volume_backups import source_of
 from meshswarm.store.view import View
 
@@ -24,7 +24,7 @@ def _check_source(view: View, call: NodeCall) -> None:
         task = view.tasks.get(source.task_id)
         if task is None:
             raise Unavailable(f"this manager knows no task {source.task_id:.100}")
-        service = service_named(task.service_name, view)
+        service = Touched("service", task.service_name, task.stack)
         check_stacks([service], call.peer.name, call.peer.access, view)
 
 

@@ -1,7 +1,11 @@
 """List the additions of release 0.4, topic by topic."""
 
+from meshswarm.model.stack import Owner
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.volumes import BindPaths
+from meshswarm.store.view import Table
 
 NEWS = News()
 NEWS |= News(classes=frozenset({BindPaths}))
+NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))

@@ -22,6 +22,7 @@ from meshswarm.store.topics.members import (
 )
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
 from meshswarm.store.topics.volume_transfers import TransferCommand
@@ -59,4 +60,5 @@ TopicCommand = (
     | AlertCommand
     | StepReplicas
     | BindPaths
+    | RecordOwners
 )

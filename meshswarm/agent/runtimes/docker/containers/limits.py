@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 
+from attrs import evolve
 from docker.utils import version_lt
 
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
@@ -12,6 +13,7 @@ from meshswarm.model.probe import HttpCheck, Probes, TcpCheck
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import MountKind
+from meshswarm.network.attachment import SPANS
 
 SUBPATH_SINCE = ("1.45", "26")
 """The first version of the engine's API, and of the engine, that mounts a folder of a volume."""
@@ -66,7 +68,9 @@ def check_powers(spec: TaskSpec, forbidden: Collection[str]) -> None:
 
     The scheduler avoids such nodes, but a manager of an earlier release does not know the setting.
     """
-    if found := forbidden_in(spec, forbidden):
+    # The node itself has chosen the bridges of the networks across hosts.
+    asked = tuple(use for use in spec.networks if SPANS not in use.endpoint)
+    if found := forbidden_in(evolve(spec, networks=asked), forbidden):
         what = f"this node forbids {', '.join(found)} (`[agent] forbid` in its settings)"
         raise RuntimeFailure(Reason.CREATE_FAILED, what)
 

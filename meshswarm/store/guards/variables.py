@@ -1,0 +1,89 @@
+"""Hide the values of environment variables, which often are passwords, from the role `view`."""
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from attrs import evolve
+from immutables import Map
+
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.docker_objects import PostedService
+from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.store.feed import Delta
+from meshswarm.store.view import Table, View
+
+HIDDEN = "(hidden)"
+"""What the role `view` reads in place of a value."""
+
+
+def readable_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
+    """Return the view as a client with this access may read these tables of it."""
+    if access.role.includes(AccessRole.DEPLOY):
+        return view
+    changes: dict[str, Any] = {
+        table.value: _mapped(getattr(view, table.value), hide)
+        for table, hide in HIDING.items()
+        if table in tables
+    }
+    return evolve(view, **changes)
+
+
+def readable_delta(delta: Delta, access: Access) -> Delta:
+    """Return the delta as a client with this access may read it."""
+    if access.role.includes(AccessRole.DEPLOY):
+        return delta
+    changes: dict[str, Any] = {
+        table.value: tuple(map(hide, getattr(delta, table.value))) for table, hide in HIDING.items()
+    }
+    return evolve(delta, **changes)
+
+
+def _mapped(rows: Map[Any, Any], hide: Callable[[Any], object]) -> Map[Any, Any]:
+    """Hide the values in each row. Revisions are in one map for each service."""
+    return Map({k: _mapped(x, hide) if isinstance(x, Map) else hide(x) for k, x in rows.items()})
+
+
+def _task(task: TaskSpec) -> TaskSpec:
+    hooks = {
+        name: [hook | {"environment": _names(hook.get("environment", {}))} for hook in given]
+        for name, given in task.options.items()
+        if name in ("post_start", "pre_start", "pre_stop")
+    }
+    if not task.environment and not hooks:
+        return task
+    return evolve(task, environment=_names(task.environment), options={**task.options, **hooks})
+
+
+def _names(variables: Mapping[str, object]) -> dict[str, str]:
+    return dict.fromkeys(variables, HIDDEN)
+
+
+def _spec(spec: ServiceSpec) -> ServiceSpec:
+    task = _task(spec.task)
+    return spec if task is spec.task else evolve(spec, task=task)
+
+
+def _posted(row: PostedService) -> PostedService:
+    return evolve(
+        row,
+        wording=_wording(row.wording),
+        previous=row.previous and _spec(row.previous),
+        previous_wording=_wording(row.previous_wording),
+    )
+
+
+def _wording(wording: str) -> str:
+    """Leave out the differences that repeat `Env` in the order in which a client has posted it."""
+    if '"Env"' not in wording:
+        return wording
+    return json.dumps([one for one in json.loads(wording) if '"Env"' not in json.dumps(one)])
+
+
+HIDING: Mapping[Table, Callable[[Any], object]] = {
+    Table.SERVICES: lambda row: evolve(row, spec=_spec(row.spec)),
+    Table.REVISIONS: lambda row: evolve(row, task=_task(row.task)),
+    Table.JOBS: lambda row: evolve(row, spec=evolve(row.spec, service=_spec(row.spec.service))),
+    Table.POSTED_SERVICES: _posted,
+}
+"""The tables whose rows contain specs, each with the function that hides the values in a row."""
