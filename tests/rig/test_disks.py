@@ -30,8 +30,7 @@ def hosts() -> Iterator[Fleet]:
         root.mkdir(parents=True)
         subprocess.run(["mount", "--bind", rig.disk("b", 64 << 20), root], check=True)
         stack.callback(subprocess.run, ["umount", "--lazy", root], check=True)
-        for name in made.names:
-            made.boot(name)
+        made.boot(*made.names)
         yield made
 
 

@@ -110,7 +110,7 @@ def test_who_is_gone_between_two_questions_is_left_out(rig: Rig) -> None:
     assert [stays] == [container["Id"] for container in engine.inspected(gone, stays)]
     assert [] == engine.inspected(gone)
     engine.stop()
-    with pytest.raises(RuntimeError, match="Cannot connect"):
+    with pytest.raises(RuntimeError, match="a: cannot inspect containers"):
         engine.inspected(stays)
 
 

@@ -4,12 +4,13 @@ import os
 
 import pytest
 
-from tools.rig.engine import engine_obstacle
 from tools.rig.rig import obstacle
 
 
 def require(*, engines: bool = False) -> None:
     """Return if hosts can be made here; else skip the test, or fail it in CI."""
+    from tools.rig.engine import engine_obstacle  # loads docker-py: only for those who need it
+
     problem = engine_obstacle() if engines else obstacle()
     if problem is None:
         return

@@ -11,15 +11,17 @@ with the namespace's first process, which ends with the thread that made it. Mou
 What is left are control groups below one that bears the run's name, for `rig.remove`.
 """
 
-import json
 import os
 import shutil
 import socket
 import subprocess
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
+
+from docker import APIClient
+from docker.errors import DockerException, NotFound
 
 from tools.rig.rig import NAMESPACES, Rig, obstacle, remove_groups
 
@@ -76,6 +78,11 @@ class Engine:
 
     def boot(self) -> None:
         """Start the host's first process and the daemon; return once it answers."""
+        self.power_on()
+        self.await_answer()
+
+    def power_on(self) -> None:
+        """Start the host's first process and the daemon, and do not wait for the daemon."""
         self.folder.mkdir(exist_ok=True)
         (self.folder / "daemon.json").write_text("{}")
         booted = self.folder / "booted"
@@ -93,7 +100,7 @@ class Engine:
         with self.log.open("ab") as log:
             self._first = self._rig.spawn(self.host, ["unshare", *namespaces, *first], log)
         self._until(booted.exists, "the host does not boot")
-        self.start()
+        self._spawn_daemon()
 
     def crash(self) -> None:
         """End all of the host's processes, those in containers too, as a power cut would."""
@@ -105,7 +112,12 @@ class Engine:
     # --- the daemon -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the daemon, and return once it answers.
+        """Start the daemon, and return once it answers."""
+        self._spawn_daemon()
+        self.await_answer()
+
+    def await_answer(self) -> None:
+        """Return once the daemon that was started answers.
 
         On a busy machine it gives up on its own containerd after 15 s; then it is started again.
         """
@@ -113,9 +125,16 @@ class Engine:
         while not self._has_started():
             if time.monotonic() > deadline:
                 raise RuntimeError(f"{self.host}: the engine ended:\n{self._last_words()}")
+            self._spawn_daemon()
 
     def _has_started(self) -> bool:
-        """Start the daemon once; whether it answers, rather than end."""
+        """Wait until the daemon answers or ends, and return whether it answers."""
+        daemon = self._daemon
+        assert daemon is not None, "it was started"
+        self._until(lambda: self.answers() or daemon.poll() is not None, "the engine is silent")
+        return daemon.poll() is None
+
+    def _spawn_daemon(self) -> None:
         self.socket.unlink(missing_ok=True)
         self._inside("rm", "-f", PIDFILE)
         command = [
@@ -135,9 +154,6 @@ class Engine:
             self._daemon = self._rig.spawn(
                 self.host, [*self._entering(), *command], log, environment=environment
             )
-            daemon = self._daemon
-        self._until(lambda: self.answers() or daemon.poll() is not None, "the engine is silent")
-        return daemon.poll() is None
 
     def kill(self) -> None:
         """`kill -9` to the daemon; its own containerd ends with it, containers do not."""
@@ -162,24 +178,27 @@ class Engine:
 
     def docker(self, *arguments: str) -> str:
         """What `docker ARGUMENTS` prints of this engine."""
-        done = self._docker(*arguments)
+        command = ["docker", "-H", self.url, *arguments]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=START_S)
         if done.returncode != 0:
             raise RuntimeError(f"{self.host}: docker {' '.join(arguments)}: {done.stderr.strip()}")
         return done.stdout.strip()
 
+    def api(self) -> closing[APIClient]:
+        """Return a client for a `with` block. Its calls cost far less than a `docker` process."""
+        return closing(APIClient(self.url, version="auto", timeout=int(START_S)))
+
     def inspected(self, *containers: str) -> list[Any]:
         """What the engine tells of these; who is gone by now is left out."""
-        if not containers:
-            return []
-        done = self._docker("inspect", *containers)
-        if not all("No such" in line for line in done.stderr.splitlines()):
-            raise RuntimeError(f"{self.host}: docker inspect: {done.stderr.strip()}")
-        reported: list[Any] = json.loads(done.stdout)
+        reported: list[Any] = []
+        try:
+            with self.api() as api:
+                for container in containers:
+                    with suppress(NotFound):
+                        reported.append(api.inspect_container(container))
+        except (DockerException, OSError) as error:
+            raise RuntimeError(f"{self.host}: cannot inspect containers: {error}") from error
         return reported
-
-    def _docker(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = ["docker", "-H", self.url, *arguments]
-        return subprocess.run(command, check=False, capture_output=True, text=True, timeout=START_S)
 
     def _signal(self, name: str) -> None:
         assert self._daemon is not None, "it was started"

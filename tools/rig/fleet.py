@@ -14,7 +14,6 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 
-import docker
 from attrs import frozen
 
 from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
@@ -73,20 +72,23 @@ class Fleet:
 
     # --- hosts ------------------------------------------------------------------------------------
 
-    def boot(self, host: str) -> None:
-        """Start the host: its engine, which gets the image if it lacks it, and its node."""
+    def boot(self, *hosts: str) -> None:
+        """Start these hosts side by side: the engine, with the tests' image, and then the node."""
+        for host in hosts:
+            self.engines[host].power_on()
+        for host in hosts:
+            self._prepare(host)
+            self.start_node(host)
+
+    def _prepare(self, host: str) -> None:
         engine = self.engines[host]
-        engine.boot()
+        engine.await_answer()
         # As on real hosts, which are less kind to forwarded packets than a new namespace.
         self.rig.run(host, "iptables", "-w", "-P", "FORWARD", "DROP")
         self.rig.run(host, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter")
-        api = docker.APIClient(base_url=engine.url, version="auto")
-        try:
+        with engine.api() as api:
             if not api.images() and (obstacle := put_image(api)):
                 raise RuntimeError(obstacle)
-        finally:
-            api.close()
-        self.start_node(host)
 
     def crash(self, host: str) -> None:
         """End everything on the host at once."""
@@ -130,9 +132,9 @@ class Fleet:
         return sorted(found, key=lambda one: (one.host, one.slot))
 
     def _running_on(self, host: str, engine: Engine, service: str) -> Iterator[Running]:
-        mine = f"label={LABEL}service={service}"
-        ids = engine.docker("ps", "--quiet", "--no-trunc", "--filter", mine).split()
-        for container in engine.inspected(*ids):
+        with engine.api() as api:
+            listed = api.containers(quiet=True, filters={"label": f"{LABEL}service={service}"})
+        for container in engine.inspected(*(one["Id"] for one in listed)):
             if container["State"]["Running"]:
                 slot = int(container["Config"]["Labels"][f"{LABEL}slot"])
                 yield Running(host, slot, container["Id"], container["State"]["StartedAt"])
@@ -145,6 +147,5 @@ def fleet(
     """These hosts, booted, and this thread on a further one; all of it is gone afterwards."""
     with raised(*names, CLIENTS) as rig, rig.entered(CLIENTS):
         made = Fleet(rig, live_restore, environment or {})
-        for name in names:
-            made.boot(name)
+        made.boot(*names)
         yield made

@@ -159,7 +159,8 @@ class Rig:
     def _await_arrival(self, host: str, process: "subprocess.Popen[bytes]") -> None:
         """Return once the process is on its host: from then on whatever cleans up will find it."""
         deadline = time.monotonic() + GONE_S
-        while process.poll() is None and process.pid not in _pids_in(self.namespace(host)):
+        wanted = (NAMESPACES / self.namespace(host)).stat()
+        while process.poll() is None and not _is_in(process.pid, wanted):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{process.args!r} does not arrive on {host}")
             time.sleep(0.002)
@@ -181,11 +182,11 @@ class Rig:
         """This thread, and the threads that it starts meanwhile, are on that host's network."""
         with Path("/proc/thread-self/ns/net").open("rb") as home:
             with (NAMESPACES / self.namespace(host)).open("rb") as there:
-                _set_namespace(there.fileno())
+                set_namespace(there.fileno())
             try:
                 yield
             finally:
-                _set_namespace(home.fileno())
+                set_namespace(home.fileno())
 
     # --- the network ------------------------------------------------------------------------------
 
@@ -340,15 +341,15 @@ def _kill_all_in(namespace: str) -> None:
 def _pids_in(namespace: str) -> list[int]:
     """The living processes of a network namespace; never this one."""
     wanted = (NAMESPACES / namespace).stat()
-    found = []
-    for path in Path("/proc").glob("[0-9]*"):
-        try:
-            own = (path / "ns" / "net").stat()
-        except OSError:
-            continue  # It has ended, or is a zombie.
-        if (own.st_dev, own.st_ino) == (wanted.st_dev, wanted.st_ino):
-            found.append(int(path.name))
-    return [pid for pid in found if pid != os.getpid()]
+    pids = (int(path.name) for path in Path("/proc").glob("[0-9]*"))
+    return [pid for pid in pids if pid != os.getpid() and _is_in(pid, wanted)]
+
+
+def _is_in(pid: int, namespace: os.stat_result) -> bool:
+    try:
+        return os.path.samestat(Path(f"/proc/{pid}/ns/net").stat(), namespace)
+    except OSError:
+        return False  # It has ended, or is a zombie.
 
 
 def _started_at(pid: int) -> str:
@@ -361,7 +362,8 @@ def _started_at(pid: int) -> str:
     return "" if state == "Z" else rest[18]
 
 
-def _set_namespace(descriptor: int) -> None:
+def set_namespace(descriptor: int) -> None:
+    """Move this thread into the network namespace that the descriptor names."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.setns(descriptor, CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "cannot change the network namespace")
