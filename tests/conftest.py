@@ -1,8 +1,10 @@
-"""What every test gets: coroutines run in asyncio's debug mode, hypothesis profiles, the engine."""
+"""What every test gets: a loop with asyncio's checks, hypothesis profiles, the engine."""
 
 import asyncio
+import gc
 import inspect
 import os
+import sys
 from collections.abc import Generator, Iterator
 from typing import Any
 
@@ -10,17 +12,41 @@ import hypothesis
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-from tests.support import browser, docker_engine, http_entry, rig
+from tests.support import browser, docker_engine, forked, http_entry, rig
 
-hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
+GC_THRESHOLD = (50_000, 20, 100)
+"""As in the command line. With Python's own 700, the collector runs all the time."""
+
+gc.set_threshold(*GC_THRESHOLD)
+
+hypothesis.settings.register_profile("dev", max_examples=25, deadline=None)
 hypothesis.settings.register_profile(
     "ci",
-    max_examples=150,
+    max_examples=50,
     deadline=None,
     derandomize=True,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],  # some run with the least priority
 )
+hypothesis.settings.register_profile(
+    "long", hypothesis.settings.get_profile("ci"), max_examples=300
+)
 hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "dev")
+
+
+def pytest_collection_finish() -> None:
+    """Keep modules and collected tests out of all later garbage collections."""
+    gc.freeze()
+
+
+class CheckingLoop(asyncio.SelectorEventLoop):
+    """Makes the checks of asyncio's debug mode, such as for calls from a wrong thread.
+
+    It records no stack for each future, callback and coroutine, which takes more time than the
+    tests themselves. PYTHONASYNCIODEBUG=1 gives asyncio's own loop, with those stacks.
+    """
+
+    def get_debug(self) -> bool:
+        return False  # futures and callbacks ask here; the checks read the loop's own flag
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -30,7 +56,11 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
-    asyncio.run(pyfuncitem.obj(**arguments), debug=True)
+    has_stacks = bool(os.environ.get("PYTHONASYNCIODEBUG"))
+    with asyncio.Runner(debug=True, loop_factory=None if has_stacks else CheckingLoop) as runner:
+        if not has_stacks:
+            runner.get_loop().call_soon(sys.set_coroutine_origin_tracking_depth, 0)
+        runner.run(pyfuncitem.obj(**arguments))
     return True
 
 
@@ -92,8 +122,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         docker_engine.require()
     if item.get_closest_marker("chaos"):
         rig.require()
+        forked.start_server()
     if item.get_closest_marker("engines"):
         rig.require(engines=True)
+        forked.start_server()
     if item.get_closest_marker("traefik"):
         http_entry.require()
     if item.get_closest_marker("browser"):

@@ -19,3 +19,4 @@ def engine(tmp_path: Path) -> Iterator[FakeEngine]:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         gc.collect()
+    gc.freeze()  # the next collection need not look at these objects again

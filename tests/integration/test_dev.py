@@ -6,6 +6,7 @@ import re
 import signal
 import socket
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import httpx2
@@ -20,6 +21,21 @@ pytestmark = pytest.mark.slow
 STATUS_KEYS = {"name", "raft_state", "term", "last_index", "commit_index", "applied_index"}
 
 
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
+    with dev_cluster(tmp_path_factory.mktemp("shared")) as dev:
+        yield dev
+
+
+@pytest.fixture
+def dev(shared: Dev) -> Iterator[Dev]:
+    """A cluster without services, for the tests that leave its nodes running."""
+    yield shared
+    for stack in shared.rows("stack", "ls"):
+        shared.run("stack", "rm", stack["name"])
+    eventually(lambda: not shared.rows("ps"))
+
+
 def _pids(dev: Dev, service: str = "t_web") -> set[int]:
     return {int(task["runtime_id"]) for task in dev.tasks(service)}
 
@@ -29,67 +45,77 @@ def _settled(dev: Dev, replicas: int, service: str = "t_web") -> bool:
     return len(pids) == replicas and all(is_alive(pid) for pid in pids)
 
 
-def test_a_deploy_runs_is_seen_and_goes(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        dev.deploy(process_service(replicas=3))
-        assert _settled(dev, 3)
-        assert {task["node"] for task in dev.tasks("t_web")} == {"n1", "n2", "n3"}
+def test_a_deploy_runs_is_seen_and_goes(dev: Dev) -> None:
+    dev.deploy(process_service(replicas=3))
+    assert _settled(dev, 3)
+    assert {task["node"] for task in dev.tasks("t_web")} == {"n1", "n2", "n3"}
 
-        service = dev.rows("service", "ls")[0]
-        assert {"name": "t_web", "stack": "t", "mode": "replicated"}.items() <= service.items()
-        assert (3, 3, 3) == (service["desired"], service["running"], service["healthy"])
-        assert [("t", 1)] == [(row["name"], row["services"]) for row in dev.rows("stack", "ls")]
-        for row in dev.rows("node", "ls"):
-            assert {"id", "name", "role", "state", "availability", "runtimes", "leader"} <= set(row)
-            assert row["state"] == "ready"
-            assert "process" in row["runtimes"]
-        status = dev.rows("cluster", "status")
-        assert status["leader"] == dev.leader()
-        assert all(STATUS_KEYS <= set(node) for node in status["nodes"])
-        states = sorted(node["raft_state"] for node in status["nodes"])
-        assert ["Follower", "Follower", "Leader"] == states
-        assert "put stack t" in dev.run("cluster", "log")
+    service = dev.rows("service", "ls")[0]
+    assert {"name": "t_web", "stack": "t", "mode": "replicated"}.items() <= service.items()
+    assert (3, 3, 3) == (service["desired"], service["running"], service["healthy"])
+    assert [("t", 1)] == [(row["name"], row["services"]) for row in dev.rows("stack", "ls")]
+    for row in dev.rows("node", "ls"):
+        assert {"id", "name", "role", "state", "availability", "runtimes", "leader"} <= set(row)
+        assert row["state"] == "ready"
+        assert "process" in row["runtimes"]
+    status = dev.rows("cluster", "status")
+    assert status["leader"] == dev.leader()
+    assert all(STATUS_KEYS <= set(node) for node in status["nodes"])
+    states = sorted(node["raft_state"] for node in status["nodes"])
+    assert ["Follower", "Follower", "Leader"] == states
+    assert "put stack t" in dev.run("cluster", "log")
 
-        before = _pids(dev)
-        assert "unchanged" in dev.deploy(process_service(replicas=3)).lower()
-        assert before == _pids(dev), "deploying the same again touches nothing"
-        dev.run("service", "scale", "t_web=5")
-        assert _settled(dev, 5)
-        assert before < _pids(dev), "scaling keeps what runs"
-        dev.run("service", "scale", "t_web=1")
-        assert _settled(dev, 1)
+    before = _pids(dev)
+    assert "unchanged" in dev.deploy(process_service(replicas=3)).lower()
+    assert before == _pids(dev), "deploying the same again touches nothing"
+    dev.run("service", "scale", "t_web=5")
+    assert _settled(dev, 5)
+    assert before < _pids(dev), "scaling keeps what runs"
+    dev.run("service", "scale", "t_web=1")
+    assert _settled(dev, 1)
 
-        pids = _pids(dev)
-        dev.run("stack", "rm", "t")
-        assert [] == dev.rows("stack", "ls")
-        eventually(lambda: not any(is_alive(pid) for pid in pids))
+    pids = _pids(dev)
+    dev.run("stack", "rm", "t")
+    assert [] == dev.rows("stack", "ls")
+    eventually(lambda: not any(is_alive(pid) for pid in pids))
 
 
-def test_a_changed_service_is_replaced_and_the_others_stay(tmp_path: Path) -> None:
+def test_a_changed_service_is_replaced_and_the_others_stay(dev: Dev) -> None:
     two = process_service(replicas=2) + process_service(replicas=1).replace(
         "services:\n  web:", "  db:"
     )
-    with dev_cluster(tmp_path) as dev:
-        dev.deploy(two)
-        web, db = _pids(dev), _pids(dev, "t_db")
-        dev.deploy(two.replace("exec sleep 1000", "exec sleep 2000", 1))
-        assert db == _pids(dev, "t_db")
-        assert not web & _pids(dev)
-        assert _settled(dev, 2)
-        dev.deploy(process_service(replicas=2))
-        assert ["t_web"] == [row["name"] for row in dev.rows("service", "ls")]
-        eventually(lambda: not any(is_alive(pid) for pid in db))
+    dev.deploy(two)
+    web, db = _pids(dev), _pids(dev, "t_db")
+    dev.deploy(two.replace("exec sleep 1000", "exec sleep 2000", 1))
+    assert db == _pids(dev, "t_db")
+    assert not web & _pids(dev)
+    assert _settled(dev, 2)
+    dev.deploy(process_service(replicas=2))
+    assert ["t_web"] == [row["name"] for row in dev.rows("service", "ls")]
+    eventually(lambda: not any(is_alive(pid) for pid in db))
 
 
-def test_a_killed_process_is_replaced(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        dev.deploy(process_service(replicas=2))
-        victim = min(_pids(dev))
-        os.kill(victim, signal.SIGKILL)
-        eventually(lambda: _settled(dev, 2) and victim not in _pids(dev))
-        rows = dev.rows("service", "ps", "t_web", "--all")
-        ended = next(row for row in rows if row["runtime_id"] == str(victim))
-        assert ("failed", "stopped") == (ended["state"], ended["reason"])
+def test_a_killed_process_is_replaced(dev: Dev) -> None:
+    dev.deploy(process_service(replicas=2))
+    victim = min(_pids(dev))
+    os.kill(victim, signal.SIGKILL)
+    eventually(lambda: _settled(dev, 2) and victim not in _pids(dev))
+    rows = dev.rows("service", "ps", "t_web", "--all")
+    ended = next(row for row in rows if row["runtime_id"] == str(victim))
+    assert ("failed", "stopped") == (ended["state"], ended["reason"])
+
+
+def test_leadership_moves_on_demand(dev: Dev) -> None:
+    heir = next(name for name in dev.nodes() if name != dev.leader())
+    dev.run("cluster", "elect", heir)
+    assert heir == dev.leader()
+
+
+def test_logs_of_all_replicas_are_read_over_the_mesh(dev: Dev) -> None:
+    say = "echo started slot $$MESHSWARM_SLOT; exec sleep 1000"
+    dev.deploy(process_service(replicas=3, command_=say))
+    logs = dev.run("service", "logs", "t_web")
+    assert all(f"started slot {slot}" in logs for slot in (1, 2, 3))
 
 
 def test_a_lost_node_is_replaced_and_comes_back_empty_handed(tmp_path: Path) -> None:
@@ -161,13 +187,6 @@ def test_the_dashboard_command_logs_one_browser_in_until_it_ends(tmp_path: Path)
         assert ["standing_link"] == [row["kind"] for row in dev.rows("client", "credentials")]
 
 
-def test_leadership_moves_on_demand(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        heir = next(name for name in dev.nodes() if name != dev.leader())
-        dev.run("cluster", "elect", heir)
-        assert heir == dev.leader()
-
-
 def test_a_stopped_cluster_resumes_with_its_services(tmp_path: Path) -> None:
     with dev_cluster(tmp_path) as dev:
         dev.deploy(process_service(replicas=2))
@@ -176,14 +195,6 @@ def test_a_stopped_cluster_resumes_with_its_services(tmp_path: Path) -> None:
         assert not any(is_alive(pid) for pid in pids)
         dev.dev("--detach")
         eventually(lambda: _settled(dev, 2))
-
-
-def test_logs_of_all_replicas_are_read_over_the_mesh(tmp_path: Path) -> None:
-    with dev_cluster(tmp_path) as dev:
-        say = "echo started slot $$MESHSWARM_SLOT; exec sleep 1000"
-        dev.deploy(process_service(replicas=3, command_=say))
-        logs = dev.run("service", "logs", "t_web")
-        assert all(f"started slot {slot}" in logs for slot in (1, 2, 3))
 
 
 def test_commands_and_files_go_to_any_replica(tmp_path: Path) -> None:

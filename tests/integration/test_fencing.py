@@ -49,13 +49,12 @@ def test_a_copy_of_a_node_that_runs_is_refused_and_says_what_to_do(tmp_path: Pat
 def test_a_leader_whose_loop_stands_still_is_replaced_and_serves_nothing_stale(
     tmp_path: Path,
 ) -> None:
-    with hosts_of_one_machine(tmp_path) as hosts:
-        wedge = tmp_path / "wedge"
+    def use_wedging(hosts: Hosts) -> None:
         hosts.wrapper = [sys.executable, "-m", "tests.support.wedging"]
-        for name in NAMES:
-            assert 0 == hosts.stop(name)
-            hosts.start(name, WEDGE=str(wedge))
-        eventually(lambda: hosts.leader() is not None)
+
+    wedge = tmp_path / "wedge"
+    with hosts_of_one_machine(tmp_path, use_wedging, WEDGE=str(wedge)) as hosts:
+        eventually(lambda: all(row["raft_state"] for row in _nodes(hosts).values()))
         old = hosts.leader()
         assert old is not None
         wedge.touch()

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,8 +13,8 @@ import pytest
 
 from meshswarm.agent.runtimes.process import runtime
 from tests.support.dev import Dev, eventually, process_service
+from tests.support.forked import Forked
 from tests.support.hosts import free_ports
-from tools.bench.lab import command
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +27,7 @@ class Nodes:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Forked] = {}
 
     def client(self, of: str) -> Dev:
         """The client that belongs to this node's cluster."""
@@ -54,13 +53,8 @@ class Nodes:
 
     def start(self, name: str) -> None:
         folder = self.directory / name
-        with (folder / "log").open("ab") as log:
-            self.processes[name] = subprocess.Popen(
-                command("node", "start", "--config", str(folder / "node.toml")),
-                env={**os.environ, **PATIENT},
-                stdout=log,
-                stderr=log,
-            )
+        arguments, log = ("node", "start", "--config", str(folder / "node.toml")), folder / "log"
+        self.processes[name] = Forked(arguments, {**os.environ, **PATIENT}, log, log)
 
     def kill(self, *names: str) -> None:
         for name in names:

@@ -115,6 +115,7 @@ def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(
         ) as nodes,
         watched_processes() as processes,
     ):
+        nodes.are_forked = False
         nodes.init("n1")
         nodes.leader()
         line = nodes.dev.run("cluster", "token", "create", "--uses", "1").split()[-1]

@@ -29,7 +29,7 @@ def writing(dev: Dev) -> Iterator[list[str]]:
 
     def write() -> None:
         for number in range(100_000):
-            if is_over.is_set():
+            if is_over.wait(0.05):
                 return
             name = f"w{number}"
             if dev.try_("config", "create", name, "/dev/null").returncode == 0:

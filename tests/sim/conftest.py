@@ -1,5 +1,6 @@
 """Worlds end with their tests, so that no process of theirs is left to the garbage collector."""
 
+import gc
 from collections.abc import Iterator
 
 import pytest
@@ -19,3 +20,5 @@ def _ended_worlds(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     yield
     for clock in clocks:
         clock.end()
+    gc.collect()
+    gc.freeze()  # each world ends with a collection, which need not look at these objects again

@@ -13,8 +13,9 @@ from typing import Any
 
 from meshswarm.features.autoscale.decide.supply import serving_tasks
 from meshswarm.store.view import View
+from tests.support.forked import run_forked
 from tests.support.patience import PATIENCE_S
-from tools.bench.lab import Lab, command, seen
+from tools.bench.lab import Lab, seen
 
 
 class Dev:
@@ -37,14 +38,7 @@ class Dev:
             "XDG_STATE_HOME": str(self.directory.parent / "state"),
             "NO_COLOR": "1",
         }
-        return subprocess.run(
-            command(*arguments),
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=timeout_s,
-            check=False,
-        )
+        return run_forked(arguments, environment, timeout_s)
 
     def run(self, *arguments: str, timeout_s: float = 60.0) -> str:
         """What the command prints; it must succeed."""

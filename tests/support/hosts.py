@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshswarm.agent.runtimes.process import runtime as runtime
 from tests.support.dev import Dev, eventually
-from tools.bench.lab import command
+from tests.support.forked import Forked, run_forked
 
 NAMES = ("a", "b", "c")
 
@@ -37,9 +37,9 @@ class Hosts:
         nodes = zip(NAMES, free_ports(len(NAMES)), strict=True)
         options = [f"--node={name}=127.0.0.1:{port}" for name, port in nodes]
         self.dev.run("config", "init", *options, "--out", str(directory))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Forked | subprocess.Popen[bytes]] = {}
         self.wrapper: list[str] = []
-        """What stands for `meshswarm` in the command line, if something else does."""
+        """The program that stands for `meshswarm`. Without one, nodes are forked."""
 
     def environment(self, name: str) -> dict[str, str]:
         return {
@@ -49,16 +49,19 @@ class Hosts:
             **self.settings,
         }
 
-    def command(self, name: str) -> list[str]:
-        arguments = ("node", "start", "--config", str(self.directory / f"{name}.toml"))
-        return [*self.wrapper, *arguments] if self.wrapper else command(*arguments)
+    def arguments(self, name: str) -> list[str]:
+        return ["node", "start", "--config", str(self.directory / f"{name}.toml")]
 
     def start(self, name: str, *, as_: str | None = None, **more: str) -> None:
         """Start a node; its output goes to a log, and it is known here as `as_` or its name."""
         known = as_ or name
-        with self.log(known).open("ab") as log:
+        environment, log = self.environment(name) | more, self.log(known)
+        if not self.wrapper:
+            self.processes[known] = Forked(self.arguments(name), environment, log, log)
+            return
+        with log.open("ab") as out:
             self.processes[known] = subprocess.Popen(
-                self.command(name), env=self.environment(name) | more, stdout=log, stderr=log
+                [*self.wrapper, *self.arguments(name)], env=environment, stdout=out, stderr=out
             )
 
     def log(self, name: str) -> Path:
@@ -66,14 +69,7 @@ class Hosts:
 
     def refused(self, name: str, environment: dict[str, str]) -> "subprocess.CompletedProcess[str]":
         """A start that must fail by itself."""
-        return subprocess.run(
-            self.command(name),
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
+        return run_forked(self.arguments(name), environment, 30)
 
     def stop(self, name: str) -> int:
         process = self.processes.pop(name)

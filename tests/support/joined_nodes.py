@@ -11,6 +11,7 @@ from pathlib import Path
 
 from meshswarm.agent.runtimes.process import runtime
 from tests.support.dev import Dev, eventually
+from tests.support.forked import Forked
 from tools.bench.lab import command
 
 
@@ -27,7 +28,9 @@ class JoinedNodes:
         self.directory = directory
         self.settings = settings or {}
         """Variables that override each node's settings."""
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Forked | subprocess.Popen[bytes]] = {}
+        self.are_forked = True
+        """If not, each node is a new interpreter, whose command line and variables `ps` shows."""
         self.dev = Dev(directory)
         """Speaks to the cluster as a user does."""
         self.tokens: dict[str, str] = {}
@@ -67,12 +70,14 @@ class JoinedNodes:
 
     def start(self, name: str) -> None:
         """Run the node. Its output goes to a log."""
-        with self.log(name).open("ab") as log:
+        arguments = ("node", "start", "--config", str(self.config(name)))
+        environment, log = {**os.environ, **self.settings}, self.log(name)
+        if self.are_forked:
+            self.processes[name] = Forked(arguments, environment, log, log)
+            return
+        with log.open("ab") as out:
             self.processes[name] = subprocess.Popen(
-                command("node", "start", "--config", str(self.config(name))),
-                env={**os.environ, **self.settings},
-                stdout=log,
-                stderr=log,
+                command(*arguments), env=environment, stdout=out, stderr=out
             )
 
     def log(self, name: str) -> Path:

@@ -1,0 +1,15 @@
+"""What the server of `tests.support.forked` loads before it forks: the command line and the node."""
+
+import gc
+import pkgutil
+from importlib import import_module
+
+gc.disable()  # each forked command enables it again
+
+import_module("tests.support.forked")
+import_module("meshswarm.node.lifecycle")
+for module in pkgutil.walk_packages(import_module("meshswarm.cli").__path__, "meshswarm.cli."):
+    if not module.name.endswith("__main__"):
+        import_module(module.name)
+
+gc.freeze()  # the collector would write to memory pages that the commands share
