@@ -87,13 +87,6 @@ def test_tests_have_one_name_each() -> None:
     assert [] == [str(path) for path in SOURCES if path.match("tests/**/__init__.py")]
 
 
-@pytest.mark.slow
-def test_imports_point_down() -> None:
-    linter = [str(Path(sys.executable).parent / "lint-imports"), "--no-cache"]
-    done = subprocess.run(linter, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 def test_no_modules_import_each_other_in_a_circle() -> None:
     """Imports inside functions and those for type checkers count too."""
     graph = grimp.build_graph("meshswarm", cache_dir=None)

@@ -33,12 +33,11 @@ DEV_STAMP = VENV / "meshswarm-dev-stamp"
 OLDEST_PYTHON = (3, 11)
 DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
 
-SIM_SEEDS, SIM_S = "1..120", "400"
-"""The simulated runs of CI, and the seconds after which no more of them begin. They run beside the
-tests, which mostly wait. `sim --minutes N` looks for new seeds."""
-
-IDEAL_SEEDS = "1..100"
-"""The runs of CI in which only controllers and agents are in question; each takes a second."""
+SEED_SAMPLE = (
+    ("-m", "tools.sim", "--world", "ideal", "--seeds", "1..10"),
+    ("-m", "tools.sim", "--seeds", "1..10"),
+)
+"""The simulated runs of CI. `sim --minutes N` looks for new seeds."""
 
 ALONE = "docker or chaos or engines or traefik or browser"
 """The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
@@ -46,17 +45,19 @@ ALONE = "docker or chaos or engines or traefik or browser"
 COMPUTING = tuple(
     f"tests/{name}" for name in ("sim", "forecast", "control", "raft", "store", "fuzz")
 )
-"""The tests that only compute. They take the processor time that the tests with engines leave."""
+"""The tests that only compute. They take the processor time that the other tests leave."""
 
-QUICK = f"not ({ALONE} or slow)"
+QUICK = f"not ({ALONE} or slow or long)"
 
 CORES = os.cpu_count() or 1
 
 SPREAD = ("--dist", "worksteal")
 """Has a test process that is done take tests from the others."""
 
+WITH_ENGINE = ("tools/with_engine.py", PYTHON, "-m", "pytest")
+
 LEFT_OUT = """\
-left out: slow tests, and those that need root or a container engine. All of them, in 25 minutes:
+left out: slow tests, and those that need root or a container engine. To run them as CI does:
     sudo python3 tools/run.py test --all"""
 
 LAST_FAILED = ROOT / ".pytest_cache" / "v" / "cache" / "lastfailed"
@@ -136,9 +137,12 @@ def is_free(port: int) -> bool:
 
 
 def test(arguments: Sequence[str]) -> int:
-    """Check the code and run its quick tests; all with `--all`. Other arguments go to pytest."""
+    """Check the code and run its quick tests. `--all`: as CI; `--long`: soaks; else for pytest."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each test process compiles all tests anew
     if list(arguments) == ["--all"]:
         return test_all()
+    if list(arguments) == ["--long"]:
+        return test_long()
     if arguments:
         return run("-m", "pytest", *arguments)
     code = worst(check(()), run("-m", "pytest", "-n", str(CORES), *SPREAD, "-m", QUICK))
@@ -149,25 +153,35 @@ def test(arguments: Sequence[str]) -> int:
 def test_all() -> int:
     """Run everything that CI demands. No test may be skipped for want of an engine or of root."""
     os.environ["CI"] = "true"
-    seeds = begin(
-        ("-m", "tools.sim", "--world", "ideal", "--seeds", IDEAL_SEEDS),
-        ("-m", "tools.sim", "--seeds", SIM_SEEDS, "--at-most-s", SIM_S),
-    )
     LAST_FAILED.unlink(missing_ok=True)
     LAST_FAILED_BESIDE.unlink(missing_ok=True)
+    here = ("-m", f"not ({ALONE} or long)")
+    own_cache = ("-o", f"cache_dir={LAST_FAILED_BESIDE.parents[2]}")
+    computing = begin(
+        ("-m", "pytest", "-n", str(CORES), *SPREAD, *own_cache, *here, *COMPUTING), *SEED_SAMPLE
+    )
     checked = check(())
     # One process more than cores: the slow tests mostly wait.
     spread = ("-n", str(CORES + 1), *SPREAD)
     others = (f"--ignore={folder}" for folder in COMPUTING)
-    most = run_part(("-m", "pytest"), *spread, *others, "-m", f"not ({ALONE})")
-    own_cache = ("-o", f"cache_dir={LAST_FAILED_BESIDE.parents[2]}")
-    computing = begin(
-        ("-m", "pytest", "-n", str(CORES), *SPREAD, *own_cache, "-m", f"not ({ALONE})", *COMPUTING)
-    )
+    most = run_part(("-m", "pytest"), *spread, *others, *here)
     by_hosts = ("-n", "2", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
-    alone = run_part(("tools/with_engine.py", PYTHON, "-m", "pytest"), *by_hosts, "-m", ALONE)
-    seen, computed = seeds(), computing()
-    return worst(checked, most(), alone(), seen, computed, name_failed_tests())
+    alone = run_part(WITH_ENGINE, *by_hosts, "-m", f"({ALONE}) and not long")
+    computed = computing()
+    return worst(checked, most(), alone(), computed, name_failed_tests())
+
+
+def test_long() -> int:
+    """Run the soaks, one after the other: all seeds, more examples, chaos, and 50,000 tasks."""
+    os.environ["CI"] = "true"
+    examples = ("--hypothesis-profile", "long", "-m", "long or hypothesis")
+    return worst(
+        run(*WITH_ENGINE, "-n", str(CORES), *SPREAD, *examples),
+        sim(("--world", "ideal", "--seeds", "1..100")),
+        sim(("--seeds", "1..120")),
+        chaos(("--minutes", "10")),
+        bench(("many_tasks", "--only", "placed", "--size", "50000")),
+    )
 
 
 def check(arguments: Sequence[str]) -> int:

@@ -355,6 +355,7 @@ async def test_a_repeated_request_is_carried_out_once(tmp_path: Path) -> None:
             assert outcome == await manager_node.proposals.submit(command, request, "c")
 
 
+@pytest.mark.slow
 async def test_a_lagging_manager_is_caught_up_by_a_snapshot(tmp_path: Path) -> None:
     settings = evolve(FAST, snapshot_entries=100, trailing_entries=10)
     async with managers(tmp_path, settings=settings) as cluster:

@@ -14,6 +14,8 @@ from meshswarm.errors import Invalid
 from tests.compose.loading import resolved_config
 from tests.compose.test_oracle import COMPOSE, ENVIRONMENT
 
+pytestmark = pytest.mark.slow  # each case starts the official binary
+
 LINES = [
     line
     for line in Path(__file__).with_name("edges.txt").read_text().splitlines()

@@ -21,6 +21,8 @@ from meshswarm.model.volume import MountKind
 from tests.compose.flat import ours_flat, theirs_flat
 from tests.compose.loading import in_service, resolved_config
 
+pytestmark = pytest.mark.slow  # each case starts the official binary
+
 COMPOSE = Path(sysconfig.get_path("scripts"), "docker-compose")
 ENVIRONMENT = {"HOME": "/home/me", "HOST": "from host", "EMPTY": "", "PORT": "8080"}
 FILES = {

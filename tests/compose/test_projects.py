@@ -11,6 +11,8 @@ from meshswarm.compose.project import Asked
 from tests.compose.loading import resolved_config
 from tests.compose.test_oracle import COMPOSE, ENVIRONMENT
 
+pytestmark = pytest.mark.slow  # each case starts the official binary
+
 TEXT = Path(__file__).with_name("projects.txt").read_text()
 PROJECTS = {
     title: body

@@ -130,6 +130,7 @@ def _removed(large: Large) -> Command:
     return RemoveService(service_id=service.id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_placed", [True, False], ids=["placed", "waiting"])
 @pytest.mark.parametrize("step", [_created, _scaled, _updated, _removed])
 def test_twice_as_many_tasks_cost_twice_as_much(
@@ -155,6 +156,7 @@ def _again(large: Large, mode: Mode) -> Command:
     return PutService(spec=evolve(large.spec, task=task))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [Mode.REPLICATED, Mode.REPLICATED_JOB])
 @pytest.mark.parametrize(
     ("step", "started"),

@@ -8,10 +8,11 @@ import pytest
 
 from meshswarm.raft import election
 from tests.support.raft_walk import Walk
+from tests.support.seeds import sampled
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(80, 160, 20))
+@pytest.mark.parametrize("first", sampled(range(80, 160, 20), in_ci=2))
 def test_whoever_is_left_of_a_changing_cluster_goes_on(first: int) -> None:
     whole = changes = 0
     for seed in range(first, first + 20):

@@ -9,6 +9,7 @@ from attrs import frozen
 
 from meshswarm.model.rollout import RolloutPhase
 from tests.sim.mutants import controllers, tasks
+from tests.support.seeds import sampled
 from tools.sim.faults.ideal import IdealFault
 from tools.sim.ideal_run import run
 
@@ -19,13 +20,13 @@ TROUBLE_MS = 20_000
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 16))
+@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=5))
 def test_whatever_happens_to_nodes_and_leaders_the_cluster_becomes_whole(seed: int) -> None:
     assert None is run(seed, safety_ms=TROUBLE_MS, is_wild=True).violation
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 16))
+@pytest.mark.parametrize("seed", sampled(range(1, 16), in_ci=5))
 def test_a_rollout_ends_in_trouble_as_it_does_in_peace(seed: int) -> None:
     assert None is run(seed, is_wild=False).violation
 

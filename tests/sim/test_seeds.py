@@ -1,10 +1,11 @@
 """A fixed set of worlds: under faults nothing breaks, and afterwards everything becomes whole.
 
-CI runs many more (`python3 tools/run.py test --all`); here is what a laptop can wait for.
+CI runs a sample of them. `python3 tools/run.py test --long` runs the others, and many more.
 """
 
 import pytest
 
+from tests.support.seeds import sampled
 from tools.sim.faults.drawing import NEEDS_TASKS, Fault
 from tools.sim.run import idle, run
 
@@ -12,19 +13,19 @@ TROUBLE_MS = 20_000
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 21))
+@pytest.mark.parametrize("seed", sampled(range(1, 21), in_ci=5))
 def test_three_managers(seed: int) -> None:
     assert None is run(seed, is_bare=True).violation
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 11))
+@pytest.mark.parametrize("seed", sampled(range(1, 11), in_ci=3))
 def test_three_managers_and_what_they_run(seed: int) -> None:
     assert None is run(seed, safety_ms=TROUBLE_MS, is_bare=False).violation
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", sampled(range(1, 6), in_ci=2))
 @pytest.mark.parametrize("managers", [1, 5])
 def test_other_numbers_of_managers(managers: int, seed: int) -> None:
     assert None is run(seed, safety_ms=TROUBLE_MS, managers=managers).violation

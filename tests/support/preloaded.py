@@ -1,4 +1,4 @@
-"""What the server of `tests.support.forked` loads before it forks: the command line and the node."""
+"""The server of `tests.support.forked` loads the command line and the node before it forks."""
 
 import gc
 import pkgutil

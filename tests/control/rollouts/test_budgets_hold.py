@@ -279,7 +279,7 @@ def _newest(tasks: list[Task]) -> Task:
     return max(tasks, key=lambda task: (task.created_at_ms, task.is_live, task.attempt))
 
 
-TestBudgetsHold = BudgetsHold.TestCase
+TestBudgetsHold = pytest.mark.slow(BudgetsHold.TestCase)
 # Short lives, and many: whoever breaks a promise is mostly found by a dozen of them.
 TestBudgetsHold.settings = settings(
     max_examples=min(2 * settings().max_examples, 200), stateful_step_count=25

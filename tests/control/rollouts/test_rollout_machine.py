@@ -419,6 +419,7 @@ def _port() -> dict[str, Any]:
     return {"ports": (Port(target=80, published=80),)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.ROLLBACK])
 @pytest.mark.parametrize("order", list(UpdateOrder))
 @pytest.mark.parametrize("is_bad", [False, True])

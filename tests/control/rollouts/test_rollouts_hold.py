@@ -1,5 +1,6 @@
 """Whatever happens during rollouts: enough runs, not too much, and the way back is exact."""
 
+import pytest
 from attrs import evolve
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -302,7 +303,7 @@ def _has_trouble(tasks: list[Task]) -> bool:
     return failed or newest.attempt > 0 or newest.status.health is Health.UNHEALTHY
 
 
-TestRolloutsHold = RolloutsHold.TestCase
+TestRolloutsHold = pytest.mark.slow(RolloutsHold.TestCase)
 # Short lives, and many: whoever breaks a promise is mostly found by a dozen of them.
 TestRolloutsHold.settings = settings(
     max_examples=min(2 * settings().max_examples, 200), stateful_step_count=25

@@ -2,6 +2,7 @@
 and at every moment where its service says so.
 """
 
+import pytest
 from attrs import frozen
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -215,7 +216,7 @@ class SlotsHold(RuleBasedStateMachine):
         return list(self.world.hosts.values())
 
 
-TestSlotsHold = SlotsHold.TestCase
+TestSlotsHold = pytest.mark.slow(SlotsHold.TestCase)
 # Short lives, and many: whoever breaks a promise is mostly found by a dozen of them.
 TestSlotsHold.settings = settings(
     max_examples=min(2 * settings().max_examples, 200), stateful_step_count=20
