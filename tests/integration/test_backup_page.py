@@ -2,13 +2,14 @@
 
 import re
 import shlex
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from tests.support.dev import dev_cluster
+from tests.support.dev import dev_cluster, eventually
 from tools.bench.lab import command
 
 pytestmark = pytest.mark.slow
@@ -37,6 +38,11 @@ def jobs_of_the_page(backups: Path, state: Path) -> dict[str, Any]:
     return project
 
 
+def await_next_second() -> None:
+    second = time.time_ns() // 10**9
+    eventually(lambda: time.time_ns() // 10**9 > second)
+
+
 def test_the_scheduled_jobs_of_the_manual_work(tmp_path: Path) -> None:
     backups = tmp_path / "backups"
     backups.mkdir()
@@ -50,6 +56,7 @@ def test_the_scheduled_jobs_of_the_manual_work(tmp_path: Path) -> None:
         dev.deploy(yaml.safe_dump(jobs_of_the_page(backups, tmp_path / "state")))
         for _ in range(3):
             dev.run("job", "run", "t_backup")
+            await_next_second()  # which names the next file
         newest, _ = sorted(backups.iterdir(), reverse=True)
         verify = ("cluster", "backup", "--verify", str(newest), f"--passphrase-file={phrase}")
         assert ("2", "2") == tuple(str(dev.rows(*verify)[key]) for key in ("secrets", "jobs"))

@@ -4,6 +4,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -50,6 +51,13 @@ def await_more(written: list[str]) -> None:
     eventually(lambda: len(written) > before + 3)
 
 
+def is_back(dev: Dev, name: str) -> bool:
+    """Return whether this node has registered with the present release, and all are ready."""
+    rows = {row["name"]: row for row in dev.rows("node", "ls")}
+    is_new = __version__ == rows[name]["version"]
+    return is_new and all(row["state"] == "ready" for row in rows.values())
+
+
 @pytest.mark.parametrize("version", COMMITS)
 def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> None:
     old = released(tmp_path / "old", COMMITS[version])
@@ -69,7 +77,7 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
                 assert hosts.stop(name) == 0
                 hosts.settings, hosts.wrapper = PATIENT, []
                 hosts.start(name)
-                eventually(lambda: all(row["state"] == "ready" for row in dev.rows("node", "ls")))
+                eventually(partial(is_back, dev, name))
         assert {row["version"] for row in dev.rows("node", "ls")} == {__version__}
         assert set(written) <= {row["name"] for row in dev.rows("config", "ls")}
         assert pids == {int(task["runtime_id"]) for task in dev.tasks("t_web")}

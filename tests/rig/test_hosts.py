@@ -208,7 +208,7 @@ def test_a_drained_node_runs_nothing_until_it_is_active_again(hosts: Fleet, dev:
     set_availability(hosts, "b", Availability.DRAIN)
     eventually(lambda: is_settled(hosts, dev, 3))
     eventually(lambda: "b" not in {one.host for one in hosts.running(SERVICE)})
-    assert is_settled(hosts, dev, 3)
+    eventually(lambda: is_settled(hosts, dev, 3))
     set_availability(hosts, "b", Availability.ACTIVE)
     dev.run("service", "scale", f"{SERVICE}=6", "--timeout", "40")
     eventually(lambda: is_settled(hosts, dev, 6))

@@ -276,7 +276,7 @@ async def test_the_view_of_a_fingerprint_is_not_kept(tmp_path: Path) -> None:
         running = parts.create_task(divergence.run(), name="divergence")
         driver.state_hash.due(view)
         await until(lambda: endpoint.link.called)
-        assert references == sys.getrefcount(view)
+        await until(lambda: references == sys.getrefcount(view))  # the thread lets go soon after
         running.cancel()
 
 
