@@ -9,7 +9,9 @@ import tarfile
 from pathlib import Path
 
 from meshswarm.calls.remote_pipe import RemotePipe
+from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.copied_files import extract
 
 BUFFER_BYTES = tarfile.BLOCKSIZE * 128
 """The size that is packed or unpacked at a time: one piece of a pipe."""
@@ -82,10 +84,11 @@ def unpack(reader: Reader, parent: Path, name: str) -> int:
                 path = name + slash + rest
                 link = member.linkname
                 if member.islnk():  # links to a file in the archive need the new root, too
-                    link = name + slash + link.partition("/")[2]
-                count += not member.isdir()
-                renamed = member.replace(name=path, linkname=link, deep=False)
-                archive.extract(renamed, parent, filter="data")
+                    link = f"{name}/{link.partition('/')[2]}"
+                if extract(archive, member.replace(name=path, linkname=link, deep=False), parent):
+                    count += not member.isdir()
+                else:
+                    say(f"warning: {path} is a device, and is left out")
     except tarfile.ReadError:
         if not reader.said:  # otherwise the text on stderr is a better explanation
             raise MeshswarmError("the node did not send a tar archive") from None

@@ -1,5 +1,6 @@
 """`meshswarm cp`: copy files to and from a task, as a tar archive that is never whole in memory."""
 
+import os
 import shlex
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Annotated
@@ -82,6 +83,7 @@ def cp(
 
     TASK is the id of a task, SERVICE.SLOT or SERVICE. For a plain process, paths are those of its
     host, and files are read and written as the user of the process. Copies do not keep the owner.
+    Links are copied as links.
 
     Example: `meshswarm cp shop_web.1:/etc/nginx ./nginx`
     """
@@ -104,9 +106,9 @@ def cp(
         say(f"{counted(count, 'file')} copied to {Path(parent) / name}")
     else:
         local = Path(there.path)
-        if not local.exists():
+        if not os.path.lexists(local):
             raise NotFound(f"there is no file or directory {local}")
-        name = local.resolve().name
+        name = local.name if local.is_symlink() else local.resolve().name
         count, path = ask(options, lambda client: _bring(client, local, name, here))
         say(f"{counted(count, 'file')} copied to {here.target}:{path}")
 
@@ -173,4 +175,6 @@ async def _finished(pipe: "RemotePipe", said: bytearray, path: str) -> str:
             or f"the copy failed with exit code {pipe.exit_code}"
         )
         raise MeshswarmError(message, where=path)
+    for line in said.decode(errors="replace").splitlines():
+        say(f"warning: {line}")
     return came.decode(errors="replace")

@@ -262,8 +262,10 @@ def test_a_tree_goes_there_and_comes_back_under_another_name(
     (tree / "small").write_text("x")
     os.link(tree / "small", tree / "hard")
     (tree / "soft").symlink_to("small")
+    (tree / "modules").symlink_to("/usr/lib/modules")
+    os.mkfifo(tree / "pipe")
     assert main(["cp", str(tree), "shop_web.3:/srv/site"], far.client.connect) == 0
-    assert "4 files copied to shop_web.3:/srv/site" in capsys.readouterr().err
+    assert "6 files copied to shop_web.3:/srv/site" in capsys.readouterr().err
     kinds = [request.kind for _, request in far.requests]
     assert [PipeKind.STAT, PipeKind.WRITE] == kinds
     assert ["/srv"] == list(far.files)
@@ -274,6 +276,8 @@ def test_a_tree_goes_there_and_comes_back_under_another_name(
     assert (back / "deep" / "big").read_bytes() == (tree / "deep" / "big").read_bytes()
     assert (back / "hard").samefile(back / "small")
     assert Path("small") == (back / "soft").readlink()
+    assert Path("/usr/lib/modules") == (back / "modules").readlink()
+    assert (back / "pipe").is_fifo()
     assert main(["cp", "shop_web.3:/srv/site", str(back)], far.client.connect) == 0
     assert (back / "site" / "small").read_text() == "x", "into a directory that is there"
 
@@ -284,13 +288,13 @@ def test_an_archive_that_leads_elsewhere_is_refused(
     """A task may be anybody's: it must not write beside what was asked for."""
     import tarfile
 
-    for name, link in (("site/../../evil", None), ("site", "/etc/passwd")):
+    link = tarfile.TarInfo("site")
+    link.type, link.linkname = tarfile.SYMTYPE, str(tmp_path.parent)
+    for members in ([tarfile.TarInfo("site/../../evil")], [link, tarfile.TarInfo("site/evil")]):
         buffer = io.BytesIO()
         with tarfile.open(fileobj=buffer, mode="w") as archive:
-            member = tarfile.TarInfo(name)
-            if link is not None:
-                member.type, member.linkname = tarfile.SYMTYPE, link
-            archive.addfile(member)
+            for member in members:
+                archive.addfile(member)
         far.files["/srv/site"] = buffer.getvalue()
         arguments = ["cp", "shop_web.3:/srv/site", str(tmp_path / "back")]
         assert main(arguments, far.client.connect) == 1
