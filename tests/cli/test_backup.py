@@ -81,6 +81,13 @@ def test_a_present_file_is_replaced_only_with_force(capsys: Capture) -> None:
     assert source.asked == 1
 
 
+def test_a_damaged_backup_is_wrong_input(capsys: Capture) -> None:
+    assert run("b") == 0
+    Path("b").write_bytes(Path("b").read_bytes()[:-9])
+    assert run("--verify", "b") == 3
+    assert "the backup is damaged: it is cut short" in capsys.readouterr().err
+
+
 def test_a_backup_that_breaks_off_leaves_the_old_file_and_nothing_else(capsys: Capture) -> None:
     Path("b").write_text("precious")
     assert run("b", "--force", source=Source(chunks=3)) == 7

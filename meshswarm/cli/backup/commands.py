@@ -123,21 +123,23 @@ def read(
 ) -> "tuple[BackupReader, list[bytes], View]":
     """Read and check a whole backup. Returns its reader, and the state in slices and as a view.
 
-    :raises Invalid: if it is not a backup.
+    :raises Invalid: if it is not a backup, or damaged.
     :raises Denied: if it has another passphrase or key file.
-    :raises Corrupt: if it is damaged.
     """
-    from meshswarm.errors import Corrupt
+    from meshswarm.errors import Corrupt, Invalid
     from meshswarm.features.backup.file import BackupReader
     from meshswarm.formats.codec import Undecodable
     from meshswarm.store.view_encoding import view_of_slices
 
-    reader = BackupReader(data, secret_of(passphrase_file, key_file, is_new=False))
-    slices = list(reader.slices())
+    try:
+        reader = BackupReader(data, secret_of(passphrase_file, key_file, is_new=False))
+        slices = list(reader.slices())
+    except Corrupt as error:  # here the file is input, as the backup of a volume is
+        raise Invalid(error.message) from error
     try:
         view = view_of_slices(slices)
     except Undecodable as error:
-        raise Corrupt(
+        raise Invalid(
             f"this version cannot read the state in the backup: {error.message}",
             hint=f"use meshswarm {reader.contents.version}, which wrote it, or a later version",
         ) from error

@@ -1,9 +1,11 @@
 """Write a file as a whole: readers see the old file or the new one, also after a crash."""
 
 import os
+import signal
 import sys
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -12,6 +14,8 @@ import typer
 from meshswarm.errors import Conflict, MeshswarmError
 
 STDOUT = Path("-")
+
+_ENDING = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
 def check_target(path: Path, *, force: bool) -> None:
@@ -36,7 +40,7 @@ def check_target(path: Path, *, force: bool) -> None:
 @contextmanager
 def written(path: Path) -> Iterator[BinaryIO]:
     """Yield a new file that becomes `path` at the end of the block, durably, readable only by this
-    user. After an error nothing of it is left.
+    user. After an error, SIGTERM or SIGHUP nothing of it is left.
 
     Data for `-` goes to standard output, and data for a pipe or device straight there.
 
@@ -61,18 +65,42 @@ def written(path: Path) -> Iterator[BinaryIO]:
 @contextmanager
 def _aside(path: Path) -> Iterator[BinaryIO]:
     aside = path.with_name(f".{path.name}.{os.getpid()}.part")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    try:
+    with _removed_at_the_end(aside):
+        descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with open(descriptor, "wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
         aside.rename(path)
-    except BaseException:
-        aside.unlink(missing_ok=True)
-        raise
     directory = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(directory)
     finally:
         os.close(directory)
+
+
+@contextmanager
+def _removed_at_the_end(part: Path) -> Iterator[None]:
+    """Remove the file when the block ends, or before a signal ends the process.
+
+    Signals that are ignored, as under `nohup`, or that have a handler stay as they are.
+    """
+
+    def end(number: int, _: object) -> None:
+        try:
+            part.unlink(missing_ok=True)
+        finally:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    is_main = threading.current_thread() is threading.main_thread()
+    fatal = [one for one in _ENDING if is_main and signal.getsignal(one) is signal.SIG_DFL]
+    for number in fatal:
+        signal.signal(number, end)
+    try:
+        yield
+    finally:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            part.unlink()
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
