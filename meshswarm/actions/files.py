@@ -1,11 +1,17 @@
 """Read and store configs and secrets."""
 
+from collections.abc import Collection
+from contextlib import suppress
+
+from attrs import evolve
+
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES
-from meshswarm.errors import Invalid
+from meshswarm.errors import Denied, Invalid
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, Secret
+from meshswarm.model.file import TEMPLATING, FileKind, Secret
+from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import Command, PutConfig, PutSecret
 from meshswarm.store.view import Table
 
@@ -66,9 +72,28 @@ def _check_size(kind: FileKind, name: str, size: int) -> None:
     if not size and kind is FileKind.SECRET:
         hint = f"printf %s PASSWORD | meshswarm secret create {name} -"
         raise Invalid(f"the content is empty, so secret {name} is not stored", hint=hint)
+    if size > MAX_BYTES[kind]:
+        raise too_large(kind, name, size)
+
+
+def too_large(kind: FileKind, name: str, size: int | None) -> Invalid:
+    """Return the error for content above the limit. `size` is None if it was not read whole."""
     most = MAX_BYTES[kind]
-    if size > most:
-        raise Invalid(
-            f"{kind.value} {name} has {size} bytes, and at most {most} are allowed",
-            hint="split the content, or put it into the image or a volume",
-        )
+    return Invalid(
+        f"{kind.value} {name} has {size or 'too many'} bytes, and at most {most} are allowed",
+        hint="split the content, or put it into the image or a volume",
+    )
+
+
+async def with_templates(
+    client: Client, spec: ServiceSpec, skipped: Collection[tuple[FileKind, str]]
+) -> ServiceSpec:
+    """Return the spec with its uses of stored templates marked, except for the `skipped` files."""
+    uses = list(spec.task.files)
+    for number, use in enumerate(uses):
+        if (use.kind, use.source) not in skipped:
+            with suppress(Denied):  # the role `view` may plan, but not read the labels of secrets
+                row = await row_of(client, use.kind, use.source)
+                if row is not None and TEMPLATING in row.labels:
+                    uses[number] = evolve(use, is_template=True)
+    return evolve(spec, task=evolve(spec.task, files=tuple(uses)))

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from meshswarm.cli.main import main
-from meshswarm.model.file import FileKind, FileUse
-from meshswarm.store.commands import PutService
+from meshswarm.model.file import TEMPLATING, FileKind, FileUse
+from meshswarm.store.commands import PutConfig, PutService
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, then
 
@@ -42,6 +42,31 @@ def test_what_is_too_large_is_told_with_the_limit(
     said = capsys.readouterr().err
     assert f"error: {kind} motd has 2000000 bytes, and at most {most} are allowed\n" in said
     assert not client.proposed
+
+
+@pytest.mark.parametrize("verb", ["create", "update"])
+@pytest.mark.parametrize("source", ["-", "/dev/zero"])
+def test_an_endless_input_is_refused(client, capsys, monkeypatch, verb, source):
+    with Path("/dev/zero").open() as endless:
+        monkeypatch.setattr("sys.stdin", endless)
+        assert main(["secret", verb, "key", source], client.connect) == 3
+    assert "has too many bytes, and at most 500000 are allowed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["deploy", "update"])
+def test_a_stored_template_is_filled_in_however_a_service_gets_it(client, tmp_path, command):
+    put = PutConfig(name="motd", data=b"x", labels={TEMPLATING: "golang"})
+    client.view = then(client.view, put)
+    file = tmp_path / "compose.yml"
+    web = "command: x, x-meshswarm: {runtime: process}"
+    uses = ", configs: [motd]" if command == "deploy" else ""
+    file.write_text(f"services: {{web: {{{web}{uses}}}}}\nconfigs: {{motd: {{external: true}}}}")
+    assert main(["deploy", "-d", "-p", "shop", str(file)], client.connect) == 0
+    if command == "update":
+        adding = ["service", "update", "shop_web", "--config-add", "motd", "--detach"]
+        assert main(adding, client.connect) == 0
+    (use,) = client.view.find_service("shop_web").spec.task.files
+    assert use.is_template
 
 
 def test_an_empty_secret_is_taken_for_the_accident_that_it_is(

@@ -7,8 +7,11 @@ they return once the cluster has accepted the change.
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from attrs import evolve
+
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
 from meshswarm.actions.events import Recorder, Result, Tell, ignore, note
+from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.waiting.slots import Goal
@@ -51,6 +54,13 @@ async def update(
     async def amend(client: Client, view: View, commands: list[Command]) -> list[Command]:
         present = view.find_service(name).spec
         has_image = edit(present).task.image != present.task.image
+        had = {(use.kind, use.source) for use in present.task.files if not use.is_template}
+        commands = [
+            evolve(one, spec=await with_templates(client, one.spec, had))
+            if isinstance(one, PutService)
+            else one
+            for one in commands
+        ]
         return await (image or ImageUpdate(has_image=has_image)).apply(
             client, view, commands, record
         )

@@ -11,6 +11,7 @@ from meshswarm.actions.checks import before
 from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
 from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, note
+from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
@@ -84,7 +85,8 @@ async def prepare(
     stack = checked_stack(view, loaded, choices, tell)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)
-    specs = {spec.name: spec for spec in located.specs}
+    own = {(file.kind, file.name) for file in loaded.files}
+    specs = {spec.name: await with_templates(client, spec, own) for spec in located.specs}
     stack = evolve(
         stack,
         services=tuple(specs[spec.name] for spec in stack.services),

@@ -90,4 +90,4 @@ def _agrees(name: str) -> bool:
         say("add --yes to go on with this manager")
         return False
     print(f"\nType {name} to go on with it: ", end="", file=sys.stderr, flush=True)
-    return sys.stdin.readline().strip() == name
+    return sys.stdin.readline(1_000).strip() == name

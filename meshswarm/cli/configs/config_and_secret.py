@@ -110,7 +110,7 @@ def create(
 
     options, kind = options_of(ctx, output), _kind(ctx)
     _check_name(name)
-    content, labels = _content(file, literal), _labels(label or ())
+    content, labels = _content(kind, name, file, literal), _labels(label or ())
 
     async def work(client: "Client") -> None:
         command = await put(client, kind, name, content, labels, Version(0))
@@ -180,7 +180,7 @@ def update(
     added, removed = _labels(label_add or ()), label_rm or ()
     if file is None and literal is None and not added and not removed:
         raise typer.BadParameter("nothing to change: name a file, or labels", param_hint="FILE")
-    content = None if file is None and literal is None else _content(file, literal)
+    content = None if file is None and literal is None else _content(kind, name, file, literal)
 
     async def work(client: "Client") -> None:
         from meshswarm.actions.waiting.slots import Goal
@@ -269,24 +269,34 @@ def _check_name(name: str) -> None:
         raise typer.BadParameter(str(error), param_hint="NAME") from None
 
 
-def _content(file: Path | None, literal: str | None) -> bytes:
+def _content(kind: "FileKind", name: str, file: Path | None, literal: str | None) -> bytes:
+    """Return the content. Of an input that is too large, only the allowed size is read."""
+    import os
     import sys
 
+    from meshswarm.actions.files import too_large
+    from meshswarm.compose.convert.files import MAX_BYTES
     from meshswarm.errors import Invalid, NotFound
 
     if (file is None) == (literal is None):
         raise typer.BadParameter("name either a FILE (- for standard input), or --literal TEXT")
     if literal is not None:
         return literal.encode()
-    if str(file) == "-":
-        return sys.stdin.buffer.read()
     assert file is not None
+    most, size = MAX_BYTES[kind], 0
     try:
-        return file.read_bytes()
+        if str(file) == "-":
+            content = sys.stdin.buffer.read(most + 1)
+        else:
+            with file.open("rb") as opened:
+                content, size = opened.read(most + 1), os.fstat(opened.fileno()).st_size
     except FileNotFoundError:
         raise NotFound(f"there is no file {file}") from None
     except OSError as error:
         raise Invalid(f"cannot read {file}: {error.strerror}") from error
+    if len(content) > most:
+        raise too_large(kind, name, size if size > most else None)
+    return content
 
 
 def _labels(pairs: Sequence[str]) -> dict[str, str]:

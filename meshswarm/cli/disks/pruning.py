@@ -143,5 +143,5 @@ def _confirm(findings: Sequence[Finding]) -> None:
     if not sys.stdin.isatty():
         raise Invalid("nothing was removed: there is no terminal to ask on", hint="add --yes")
     print(f"Remove {_total(findings, UNUSED)}? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
         raise MeshswarmError("nothing was removed")

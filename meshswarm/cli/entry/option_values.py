@@ -20,6 +20,9 @@ AUTHORITIES = {
 
 MAX_ROOTS_BYTES = 64 << 10
 
+MAX_PEM_BYTES = 1 << 20
+"""The largest file with these certificates. It may have keys and comments beside them."""
+
 
 def changes_of(**given: Any) -> dict[str, Any]:
     """Return the attributes of `EntrySettings` that the options set. Raises a usage error."""
@@ -56,10 +59,11 @@ def _authority(text: str) -> str:
 
 def _roots(path: str) -> str:
     """Return only the certificates in the file: all clients can read the settings."""
-    text = Path(path).read_text(encoding="ascii", errors="replace")
+    with Path(path).open(encoding="ascii", errors="replace") as file:
+        text = file.read(MAX_PEM_BYTES + 1)
     pattern = r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----"
     roots = "".join(f"{one}\n" for one in re.findall(pattern, text))
-    if not 0 < len(roots) <= MAX_ROOTS_BYTES:
+    if len(text) > MAX_PEM_BYTES or not 0 < len(roots) <= MAX_ROOTS_BYTES:
         raise Unfit(f"{path} must have certificates as PEM, of at most {MAX_ROOTS_BYTES} bytes")
     return roots
 
