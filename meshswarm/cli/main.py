@@ -23,6 +23,7 @@ from meshswarm.cli.contexts.files import file_named
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
 from meshswarm.cli.terminal.options import Format, Options, When
+from meshswarm.cli.terminal.plain_streams import plain_streams
 from meshswarm.errors import MeshswarmError
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ def root(
             help="The cluster to use: a name that `meshswarm context ls` shows, or the path of a "
             "client context.",
             show_default="the choice of `meshswarm context use`, or else the `meshswarm dev` "
-            "cluster of this host, ~/.config/meshswarm/client.toml, or "
+            "cluster that runs on this host, ~/.config/meshswarm/client.toml, or "
             "/etc/meshswarm/client.toml",
         ),
     ] = None,
@@ -145,12 +146,13 @@ def main(arguments: Sequence[str] | None = None, connect: Connect = connection.c
     accept_any_text()
     gc.set_threshold(*_GC_THRESHOLD)
     try:
-        result = app(
-            arguments,
-            prog_name="meshswarm",
-            standalone_mode=False,
-            obj=Options(connect=connect),
-        )
+        with plain_streams():
+            result = app(
+                arguments,
+                prog_name="meshswarm",
+                standalone_mode=False,
+                obj=Options(connect=connect),
+            )
         sys.stdout.flush()
     except MeshswarmError as error:
         say_error(error)

@@ -10,6 +10,7 @@ import typer
 
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.cli.terminal.output import is_terminal, terminal_width
+from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.errors import NotFound
 
 WIDTH = 80
@@ -88,4 +89,4 @@ def _print_page(options: Options, text: str) -> None:
     with console.capture() as page:
         console.print(Markdown(text, code_theme="ansi_dark", hyperlinks=False))
     lines = page.get().splitlines()
-    sys.stdout.write("".join(f"{line.rstrip()}\n" for line in lines))
+    unfiltered(sys.stdout).write("".join(f"{line.rstrip()}\n" for line in lines))

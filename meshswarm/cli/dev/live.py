@@ -157,10 +157,11 @@ class Screen:
             await asyncio.sleep(ASK_S)
 
     async def _drawing(self) -> None:
-        from rich.console import Console
         from rich.live import Live
 
-        console = Console()
+        from meshswarm.cli.terminal.console import PlainConsole
+
+        console = PlainConsole()
         with Live(console=console, auto_refresh=False, screen=False) as live:
             self._draw = lambda: live.update(self.picture(console.height), refresh=True)
             try:

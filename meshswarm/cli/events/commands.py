@@ -274,13 +274,12 @@ def _shower(options: Options) -> "Show":
 
 
 def _on_terminal(options: Options, width: int) -> "Show":
-    from rich.console import Console
-
     from meshswarm.cli.events.lines import EventLines
+    from meshswarm.cli.terminal.console import PlainConsole
 
     lines = EventLines(width, now_ms())
     force = True if options.color is When.ALWAYS else None
-    console = Console(force_terminal=force, highlight=False)
+    console = PlainConsole(force_terminal=force, highlight=False)
 
     def show(events: "Sequence[Event]") -> None:
         for text in lines.of(events):

@@ -6,6 +6,7 @@ printed, so that older lines of other nodes can come first.
 
 import asyncio
 import heapq
+import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import aclosing
 
@@ -16,6 +17,7 @@ from meshswarm.cli.tasks.node_answer import answer_of_node
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options
 from meshswarm.cli.terminal.output import is_terminal, show_json_line
+from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.cli.terminal.rows import instant, node_name
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound
@@ -280,7 +282,7 @@ class _Reader:
             color = COLORS[self._colors.setdefault(line.task.id, len(self._colors)) % len(COLORS)]
             label = f"\x1b[{color}m{label.ljust(self._width)}\x1b[0m"
             at = f"\x1b[2m{at}\x1b[0m" if at else ""
-        print(f"{at}{label} | {line.text}", flush=self._request.follow)
+        print(f"{at}{label} | {line.text}", file=unfiltered(sys.stdout), flush=self._request.follow)
 
 
 def labels(view: View, fresh: Sequence[Task], taken: Collection[str]) -> dict[TaskId, str]:

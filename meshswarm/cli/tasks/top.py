@@ -127,13 +127,13 @@ async def _live(client: "Client", interval_s: float, sort: str) -> None:
     import asyncio
     from contextlib import suppress
 
-    from rich.console import Console
     from rich.live import Live
 
     from meshswarm.cli.tasks.top_rows import usage
+    from meshswarm.cli.terminal.console import PlainConsole
     from meshswarm.cli.terminal.local_terminal import key_pressed
 
-    console = Console()
+    console = PlainConsole()
     before: dict[NodeId, NodeStats] = {}
     with (
         Live(console=console, screen=True, auto_refresh=False) as live,

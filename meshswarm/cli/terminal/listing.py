@@ -168,11 +168,12 @@ def _drawing(options: Options) -> Iterator[Callable[[Listing], None]]:
     if terminal_width(options) is None or options.format not in (Format.TABLE, Format.WIDE):
         yield Changes(options)
         return
-    from rich.console import Console
     from rich.live import Live
 
+    from meshswarm.cli.terminal.console import PlainConsole
+
     is_wide = options.format is Format.WIDE
-    console = Console(color_system=None if options.color is When.NEVER else "auto")
+    console = PlainConsole(color_system=None if options.color is When.NEVER else "auto")
     with Live(console=console, auto_refresh=False) as live:
         yield lambda listing: live.update(Drawn(listing, wide=is_wide), refresh=True)
 

@@ -6,6 +6,7 @@ from typing import TextIO
 
 from meshswarm.actions.events import Event, Notice
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.plain_text import plain_text
 
 
 def accept_any_text() -> None:
@@ -24,8 +25,8 @@ def is_unicode(stream: TextIO) -> bool:
 
 
 def say(text: str) -> None:
-    """Print a line on stderr at once."""
-    print(text, file=sys.stderr, flush=True)
+    """Print a line on stderr at once, without control characters."""
+    print(plain_text(text), file=sys.stderr, flush=True)
 
 
 def say_notice(event: Event) -> None:

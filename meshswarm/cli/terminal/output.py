@@ -15,6 +15,8 @@ from attrs import frozen
 
 from meshswarm.cli.terminal.messages import is_unicode, say
 from meshswarm.cli.terminal.options import Format, Options, When
+from meshswarm.cli.terminal.plain_streams import unfiltered
+from meshswarm.formats.plain_text import plain_line
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -25,8 +27,8 @@ Row = Mapping[str, object]
 WHOLE = 1_000_000
 """The assumed width of a terminal that does not report its own."""
 
-_ESCAPES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|(?!\s)[\x00-\x1f\x7f-\x9f]")
-"""Escape sequences for colours and the like, which the last lines of a task may contain."""
+_UNESCAPED = re.compile(r"[\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""The control characters that `json` leaves as they are."""
 
 
 @frozen
@@ -87,16 +89,22 @@ def show(options: Options, listing: Listing) -> None:
 def show_document(options: Options, document: object) -> None:
     """Print one object, as JSON if that format is chosen, else as YAML."""
     if options.format is Format.JSON:
-        print(json.dumps(document, indent=2, ensure_ascii=not is_unicode(sys.stdout)))
+        print(_json(document, indent=2))
         return
     from meshswarm.cli.terminal.yaml_documents import write_yaml
 
-    write_yaml(document, sys.stdout, is_unicode=is_unicode(sys.stdout))
+    write_yaml(document, unfiltered(sys.stdout), is_unicode=is_unicode(sys.stdout))
 
 
 def show_json_line(document: Row) -> None:
     """Print one object of an endless listing."""
-    print(json.dumps(document, ensure_ascii=not is_unicode(sys.stdout)), flush=True)
+    print(_json(document), flush=True)
+
+
+def _json(document: object, indent: int | None = None) -> str:
+    """Return JSON with all control characters escaped, so that programs get every one of them."""
+    text = json.dumps(document, indent=indent, ensure_ascii=not is_unicode(sys.stdout))
+    return _UNESCAPED.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def is_terminal(options: Options) -> bool:
@@ -120,7 +128,7 @@ def cell(value: object) -> str:
         case Mapping():
             return ",".join(f"{key}={item}" for key, item in value.items())
         case _:
-            return " ".join(_ESCAPES.sub("", str(value)).split())
+            return plain_line(str(value))
 
 
 def _print_table(options: Options, listing: Listing) -> None:
@@ -129,8 +137,7 @@ def _print_table(options: Options, listing: Listing) -> None:
         say(listing.if_empty)
         return
     if width is not None:
-        from rich.console import Console
-
+        from meshswarm.cli.terminal.console import PlainConsole
         from meshswarm.cli.terminal.tables import table_text
 
         is_wide = options.format is Format.WIDE
@@ -140,7 +147,7 @@ def _print_table(options: Options, listing: Listing) -> None:
             print(text.plain, flush=True)
             return
         force = True if options.color is When.ALWAYS else None
-        Console(force_terminal=force, highlight=False).print(text, soft_wrap=True)
+        PlainConsole(force_terminal=force, highlight=False).print(text, soft_wrap=True)
         return
     names, rows = cells(listing, wide=options.format is Format.WIDE)
     print("\n".join(plain_table(names, rows)), flush=True)

@@ -84,11 +84,12 @@ def reporting(options: Options) -> Iterator[Report]:
     if not is_live:
         yield _line_report()
         return
-    from rich.console import Console
     from rich.live import Live
 
+    from meshswarm.cli.terminal.console import PlainConsole
+
     began_s = time.monotonic()
-    with Live(console=Console(stderr=True), auto_refresh=False) as live:
+    with Live(console=PlainConsole(stderr=True), auto_refresh=False) as live:
         yield lambda slots: live.update(drawn(slots, time.monotonic() - began_s), refresh=True)
 
 

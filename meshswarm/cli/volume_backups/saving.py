@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.cli.terminal.whole_file import written
 from meshswarm.cli.volume_backups.kept import keepers, streamed
 from meshswarm.client import Client
@@ -69,13 +70,13 @@ def progress(verb: str) -> Iterator[Callable[[int], None]]:
         nonlocal drawn_at
         if time.monotonic() - drawn_at >= DRAW_S and sys.stderr.isatty():
             drawn_at = time.monotonic()
-            print(f"\r{verb} {size(total)}\x1b[K", end="", file=sys.stderr, flush=True)
+            print(f"\r{verb} {size(total)}\x1b[K", end="", file=unfiltered(sys.stderr), flush=True)
 
     try:
         yield show
     finally:
         if drawn_at != began_at:
-            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+            print("\r\x1b[K", end="", file=unfiltered(sys.stderr), flush=True)
 
 
 async def _copy(
