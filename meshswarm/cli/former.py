@@ -22,6 +22,7 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.stack_plan import StackPlan
 from meshswarm.actions.waiting import crash_output
 from meshswarm.actions.waiting.slots import Goal
+from meshswarm.cli.contexts.files import current, existing
 from meshswarm.cli.services.update.spec_edits import joined
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Options
@@ -31,6 +32,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.forecast.forecast import Forecast
 from meshswarm.model.node import Availability
 from meshswarm.model.resolve import Resolve
+from meshswarm.settings import ClientContext, load_client_context
 
 build_and_push = partial(builds.build_and_push, tell=say_notice)
 check_routes = partial(routes.check_routes, tell=say_notice)
@@ -160,3 +162,9 @@ async def planned_stack(
 ) -> StackPlan:
     """Return what a deploy would change."""
     return (await plan_and_forecast(client, loaded, replace=replace, resolve=resolve))[0]
+
+
+def context_used(options: Options) -> ClientContext:
+    """Return the client context that a command uses, if it is a TOML file."""
+    named = options.context
+    return load_client_context(current().file if named is None else existing(named))

@@ -26,6 +26,7 @@ from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
+from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import RegisterNode, ReportTasks, decode_command
@@ -177,6 +178,20 @@ async def test_assignments_come_in_and_statuses_go_out(tmp_path: Path) -> None:
         assert registered.description.resources.memory_bytes > 0
         manager.changes.put_nowait(upsert(assignment("t2", slot=2)))
         await until(lambda: TaskId("t2") in manager.statuses)
+
+
+async def test_a_removed_node_sweeps_its_networks_after_its_last_task(tmp_path: Path) -> None:
+    async with world(tmp_path, "m1", first=full(assignment())) as here:
+        await until(lambda: T1 in here.managers[0].statuses)
+        left = []
+
+        class Engine:
+            async def sweep_networks(self):
+                left.append(here.fake.board.all())
+
+        here.agent.runtimes = {**here.agent.runtimes, RuntimeKind.DOCKER: Engine()}
+        await here.agent.stop_tasks(PATIENCE_S)
+        assert [()] == left
 
 
 async def test_steps_on_the_way_are_mostly_spared(tmp_path: Path) -> None:

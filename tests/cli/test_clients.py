@@ -40,6 +40,18 @@ def access_of(client: FakeClient, name: str) -> Access:
     return member.access
 
 
+def test_a_file_with_a_line_serves_as_a_context(client, capsys, tmp_path):
+    assert main(["client", "add", "anna"], client.connect) == 0
+    file = tmp_path / "key"
+    file.write_text(capsys.readouterr().out)
+    assert main(["--context", str(file), "client", "add", "ben"], client.connect) == 0
+    ben = context_of(decode(CONTEXT, capsys.readouterr().out.split()[-1]))
+    assert main(["context", "use", str(file)]) == 0
+    assert main(["context", "show", str(file), "-o", "json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert (ben.cluster.id, "anna") == (shown["cluster_id"], shown["client"])
+
+
 def test_a_new_client_gets_one_line_with_the_present_managers(
     client: FakeClient, capsys: Capture
 ) -> None:

@@ -120,6 +120,8 @@ def test_which_cluster_is_meant(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert current().file == users, "the recorded dev cluster is gone"
     dev.parent.mkdir()
     dev.touch()
+    assert current().file == users, "the dev cluster is stopped"
+    users.unlink()
     assert current().file == dev
 
 

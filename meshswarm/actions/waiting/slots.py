@@ -10,7 +10,8 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.control.explain.rollout import held_up
 from meshswarm.control.explain.why import while_silent
-from meshswarm.control.nodes.drain import goes_by_ms, why_here
+from meshswarm.control.nodes.drain import why_here
+from meshswarm.control.nodes.kept_tasks import is_kept, way_off
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, standing_of
 from meshswarm.control.scheduling.beside import next_beside
@@ -20,7 +21,6 @@ from meshswarm.control.services.dependencies import Unmet, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
-from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
@@ -104,7 +104,9 @@ class SlotProgress:
     failed: Task | None = None
     """The last task that `failures` counts."""
     needs: str = ""
-    """The service for which the slot's first task waits; empty if it waits for none."""
+    """The service for which the slot waits; empty if it waits for none."""
+    hint: str = ""
+    """The command that helps, if it is not `meshswarm why`."""
 
     def __str__(self) -> str:
         state = self.state
@@ -161,14 +163,29 @@ def _to_leave(view: View, goal: Goal) -> list[Task]:
 
 def _still_on(view: View, goal: Goal, task: Task) -> SlotProgress:
     now_ms = max(goal.now_ms, view.clock_ms)
+    stays = is_kept(view, task)
     return SlotProgress(
         name=slot_name(view, task),
         service=task.service_name,
         state="still" if task.is_live else "stopping",
         node=node_name(view, task.node_id),
         why=why_here(view, task, now_ms) if task.is_live else "",
-        needs_user=task.is_live and goes_by_ms(view, task) is None and bool(held_by(view, task)),
+        needs_user=stays,
+        needs="" if stays else _kept_before(view, task),
+        hint=way_off(view, task) if stays else "",
     )
+
+
+def _kept_before(view: View, task: Task) -> str:
+    """Return the service of a kept task that must leave the node before this one; "" if none.
+
+    A global task stops last, and a task in another one's namespaces goes with that one.
+    """
+    anchor = view.spec_of(task).task.anchor_service
+    if not task.is_live or task.node_id is None or (task.slot and anchor is None):
+        return ""
+    kept = (one.service_name for one in view.tasks_on(task.node_id) if is_kept(view, one))
+    return next((name for name in kept if not task.slot or name == anchor), "")
 
 
 def is_reached(slots: tuple[SlotProgress, ...]) -> bool:

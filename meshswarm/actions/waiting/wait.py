@@ -140,11 +140,9 @@ def _failed(
     single = [slot for slot in slots if slot.name != slot.service]
     lacking = sum(not slot.is_done for slot in single)
     what = f"{lacking} of {count(len(single), 'slot')}" if lacking else ", ".join(names)
-    return kind(
-        f"{what} not as wanted {ending}",
-        details=details,
-        hint=f"meshswarm why {names[0]}" if names else "meshswarm cluster status",
-    )
+    usual = f"meshswarm why {names[0]}" if names else "meshswarm cluster status"
+    hint = next((slot.hint for slot in missing if slot.hint), usual)
+    return kind(f"{what} not as wanted {ending}", details=details, hint=hint)
 
 
 def _detail(slot: SlotProgress) -> str:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from meshswarm.cli.terminal.output import Listing, Row
     from meshswarm.client import Client
     from meshswarm.model.member import Member
-    from meshswarm.settings import ClientContext, ManagerRow
+    from meshswarm.settings import ClusterSection, ManagerRow
     from meshswarm.store.view import View
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
@@ -70,25 +70,23 @@ def add(
 
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
-    from meshswarm.cli.contexts.connection import ask, context_used
+    from meshswarm.cli.contexts.connection import ask, cluster_used
     from meshswarm.mesh import keys
 
     options = options_of(ctx, None)
     if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
         role = AccessRole.DEPLOY
     _check(name, key)
-    context = context_used(options)
+    cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
     managers = ask(options, lambda client: _add(client, name, public_key, role, stacks or []))
     if pair is None:
-        _print_file(context, name, managers)
+        _print_file(cluster, name, managers)
         return
     from meshswarm.cli.contexts.line import PortableContext, line_of
 
-    whole = PortableContext(
-        cluster=context.cluster, client=name, keys=pair, managers=tuple(managers)
-    )
+    whole = PortableContext(cluster=cluster, client=name, keys=pair, managers=tuple(managers))
     say(f"Run this where {name} uses the cluster. The line is a secret, and is not shown again:")
     print(f"meshswarm context add {line_of(whole)}")
 
@@ -141,12 +139,12 @@ async def _add(
     return managers
 
 
-def _print_file(context: "ClientContext", name: str, managers: "list[ManagerRow]") -> None:
+def _print_file(cluster: "ClusterSection", name: str, managers: "list[ManagerRow]") -> None:
     """Print the context of a client that has its own key."""
     from meshswarm.cli.contexts.text import context_text
 
     say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
-    print(context_text(context.cluster, name, "client.key", managers), end="")
+    print(context_text(cluster, name, "client.key", managers), end="")
 
 
 @app.command("key")

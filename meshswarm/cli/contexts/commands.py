@@ -90,7 +90,6 @@ def use(
     import os
 
     from meshswarm.cli.contexts.files import existing
-    from meshswarm.settings import load_client_context
 
     if (context is None) is not auto:
         raise typer.BadParameter("name one context, or use --auto", param_hint="NAME|PATH")
@@ -98,7 +97,7 @@ def use(
         choose(None)
     else:
         file = existing(file_named(context))
-        load_client_context(file)  # refuse a file that no command could use
+        _described(file)  # refuse a file that no command could use
         choose(context if everything().get(context) == file else str(file.absolute()))
     if os.environ.get(VARIABLE):
         say(f"{VARIABLE} is set in this shell, and comes first: {os.environ[VARIABLE]}")
@@ -203,7 +202,6 @@ def show_(
     from meshswarm.cli.contexts.line import line_of
     from meshswarm.cli.contexts.named import portable
     from meshswarm.cli.terminal.output import show_document
-    from meshswarm.settings import load_client_context
 
     shown = _used(ctx) if context is None else Found(context, file_named(context))
     file = existing(shown.file)
@@ -215,14 +213,12 @@ def show_(
             f"{whole.client}"
         )
         return
-    load_client_context(file)  # raises what is wrong with it
+    _described(file)  # raises what is wrong with it
     show_document(options_of(ctx, output), row_of(shown.name, file, shown))
 
 
 def row_of(name: str, file: Path, used: Found | None) -> "Row":
     """Return a context for programs. `used` is the context that commands use."""
-    from meshswarm.settings import load_client_context
-
     is_used = used is not None and file == used.file
     row: dict[str, object] = {
         "name": name,
@@ -237,17 +233,24 @@ def row_of(name: str, file: Path, used: Found | None) -> "Row":
         "error": "",
     }
     try:
-        context = load_client_context(file)
+        return row | _described(file)
     except MeshswarmError as error:
         return {**row, "error": error.message}
-    managers = [{"name": each.name, "address": each.address} for each in context.managers]
+
+
+def _described(file: Path) -> dict[str, object]:
+    """Return what the context in this file says. Raises `MeshswarmError` if it is not valid."""
+    from meshswarm.cli.contexts.line import line_in
+    from meshswarm.settings import load_client_context
+
+    context = line_in(file) or load_client_context(file)
+    client = context.client
     return {
-        **row,
         "cluster": context.cluster.name,
         "cluster_id": context.cluster.id,
-        "client": context.client.name,
-        "key_file": str(context.client.key_file),
-        "managers": managers,
+        "client": client if isinstance(client, str) else client.name,
+        "key_file": str(file if isinstance(client, str) else client.key_file),
+        "managers": [{"name": each.name, "address": each.address} for each in context.managers],
     }
 
 

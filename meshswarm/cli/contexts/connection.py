@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from meshswarm.actions.user_folders import state_home
 from meshswarm.cli.contexts.files import (
+    SYSTEM,
+    USER,
     Found,
     built_in_contexts,
     current,
@@ -17,11 +19,11 @@ from meshswarm.cli.contexts.files import (
 )
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
-from meshswarm.errors import first_of
+from meshswarm.errors import MeshswarmError, NotFound, first_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
-    from meshswarm.settings import ClientContext
+    from meshswarm.settings import ClusterSection
 
 T = TypeVar("T")
 
@@ -37,15 +39,30 @@ def say_which(found: Found) -> None:
         say(f"using the cluster of {found.file}; `--context PATH` names another")
 
 
-def context_used(options: Options) -> "ClientContext":
-    """Return the client context that a command uses with these options.
+def cluster_used(options: Options) -> "ClusterSection":
+    """Return the cluster of the client context that a command uses with these options.
 
     :raises MeshswarmError: if there is none, or if it is not valid.
     """
-    from meshswarm.settings import load_client_context
+    from meshswarm.cli.contexts.line import context_in
 
     named = options.context
-    return load_client_context(current().file if named is None else existing(named))
+    return context_in(current().file if named is None else existing(named)).cluster
+
+
+def context_for(cluster_id: str, named: Path | None) -> Path | None:
+    """Return a context of this cluster, for commands about the node of this host; None if there is
+    none. The one that other commands use comes first, then those that `cluster init` writes."""
+    from meshswarm.cli.contexts.line import context_in
+
+    files = [file for name, file in built_in_contexts().items() if name in (USER, SYSTEM)]
+    with suppress(NotFound):
+        files.insert(0, named or current().file)
+    for file in files:
+        with suppress(MeshswarmError):  # a context that cannot be used is of no cluster
+            if context_in(file).cluster.id == cluster_id:
+                return file
+    return None
 
 
 @asynccontextmanager

@@ -83,11 +83,15 @@ def dev_context() -> Path | None:
 
     If no dev cluster runs, return that of the last stopped one; None if there was no cluster.
     """
+    contexts = dev_contexts()
+    return next(reversed(list(filter(_runs, contexts)) or contexts), None)
+
+
+def _runs(context: Path) -> bool:
+    """Return whether the dev cluster with this context runs."""
     from meshswarm.cli.dev.processes import noted
 
-    contexts = dev_contexts()
-    running = [each for each in contexts if noted(dev_supervisor(each.parent)) is not None]
-    return next(reversed(running or contexts), None)
+    return noted(dev_supervisor(context.parent)) is not None
 
 
 def dev_ended() -> Path:
@@ -107,12 +111,13 @@ def named_contexts() -> dict[str, Path]:
 def built_in_contexts() -> dict[str, Path]:
     """Return the existing contexts that are found without a choice, the preferred one first.
 
-    Older dev clusters have paths in place of names.
+    Dev clusters come first only while one runs. Older ones have paths in place of names.
     """
     latest = dev_context()
     older = [file for file in dev_contexts() if file != latest]
-    places = [(DEV, latest), *((str(file), file) for file in older)]
-    places += [(USER, user_context()), (SYSTEM, SYSTEM_CONTEXT)]
+    dev = [(DEV, latest), *((str(file), file) for file in older)]
+    own = [(USER, user_context()), (SYSTEM, SYSTEM_CONTEXT)]
+    places = [*dev, *own] if latest is not None and _runs(latest) else [*own, *dev]
     return {name: file for name, file in places if file is not None and isfile(file)}
 
 
@@ -188,8 +193,8 @@ _WHY = {
 def current() -> Found:
     """Return the context that commands use without `--context`.
 
-    That is the one which the user chose, or else that of the last `meshswarm dev` on this host, the
-    user's or the system's.
+    That is the one which the user chose, or else that of a running `meshswarm dev`, the user's, the
+    system's, or that of a stopped `meshswarm dev`.
 
     :raises NotFound: if the chosen context is gone, or if none was chosen and no other exists.
     """

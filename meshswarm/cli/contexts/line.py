@@ -60,9 +60,8 @@ def context_in(file: Path) -> PortableContext:
 
     :raises MeshswarmError: if there is no such file, or no valid context in it.
     """
-    line = _line_in(file)
-    if line is not None:
-        return context_of(decode(CONTEXT, line))
+    if (whole := line_in(file)) is not None:
+        return whole
     context = load_client_context(file)
     return PortableContext(
         cluster=context.cluster,
@@ -72,15 +71,16 @@ def context_in(file: Path) -> PortableContext:
     )
 
 
-def _line_in(file: Path) -> str | None:
-    """Return the line to paste that the file ends with; None if there is none."""
+def line_in(file: Path) -> PortableContext | None:
+    """Return the context in the line that the file ends with; None if there is no such line."""
     try:
         with file.open("rb") as opened:
             text = opened.read(FILE_BYTES_MAX)
     except OSError:  # `load_client_context` says what is wrong
         return None
     last = text.decode("utf-8", "replace").split()[-1:]
-    return last[0] if last and last[0].startswith(CONTEXT.tag) else None
+    is_line = last and last[0].startswith(CONTEXT.tag)
+    return context_of(decode(CONTEXT, last[0])) if is_line else None
 
 
 def context_of(payload: bytes) -> PortableContext:

@@ -3,11 +3,11 @@
 from pathlib import Path
 
 from meshswarm.cli.contexts.files import DEV, SYSTEM, USER, built_in_contexts, named_folder
-from meshswarm.cli.contexts.line import PortableContext
+from meshswarm.cli.contexts.line import PortableContext, context_in
 from meshswarm.cli.contexts.text import context_text
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.mesh import keys
-from meshswarm.settings import ClusterSection, load_client_context
+from meshswarm.settings import ClusterSection
 
 
 def portable(file: Path) -> PortableContext:
@@ -15,13 +15,7 @@ def portable(file: Path) -> PortableContext:
 
     :raises MeshswarmError: if the file or its key file is missing, or not valid.
     """
-    context = load_client_context(file)
-    return PortableContext(
-        cluster=context.cluster,
-        client=context.client.name,
-        keys=keys.load(context.client.key_file),
-        managers=context.managers,
-    )
+    return context_in(file)
 
 
 def add(name: str, context: PortableContext) -> str:

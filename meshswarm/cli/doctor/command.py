@@ -84,6 +84,8 @@ def examine(options: "Options", config: Path | None) -> "list[Finding]":
 
     own = [] if os.geteuid() == 0 else [config_home() / SETTINGS.name]
     settings_file = config or next(filter(_is_there, [*own, SETTINGS]), None)
+    if options.context is None and settings_file is not None:
+        options = evolve(options, context=_context_of_node(settings_file))
     context = options.context
     findings: list[Finding] = []
     if context is None:
@@ -103,6 +105,23 @@ def examine(options: "Options", config: Path | None) -> "list[Finding]":
         except MeshswarmError as error:
             findings.append(of_error("context", error))
     return findings
+
+
+def _context_of_node(settings_file: Path) -> Path | None:
+    """Return a context of the node's cluster, if only a dev cluster would come before it."""
+    import os
+
+    from meshswarm.cli.contexts.connection import context_for
+    from meshswarm.cli.contexts.files import choice, dev_context
+    from meshswarm.errors import MeshswarmError
+    from meshswarm.settings import load_settings
+
+    if choice() is not None or dev_context() is None:
+        return None
+    try:
+        return context_for(load_settings(settings_file, os.environ).cluster.id, None)
+    except MeshswarmError:  # the checks of the host report what is wrong with the settings
+        return None
 
 
 def _is_there(file: Path) -> bool:

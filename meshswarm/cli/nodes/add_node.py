@@ -36,7 +36,7 @@ def add_node(
 
     Example: `meshswarm config add-node n4=10.0.0.4:4747 --out conf`
     """
-    from meshswarm.cli.contexts.connection import ask, context_used
+    from meshswarm.cli.contexts.connection import ask, cluster_used
     from meshswarm.cli.nodes.new_cluster import NewNode, checked_peer, refuse_present
     from meshswarm.mesh import keys
 
@@ -46,7 +46,7 @@ def add_node(
     pair = keys.generate()
     checked_peer(new, pair.public)
     refuse_present([new.config, new.key], "choose another --out, or another name")
-    cluster = context_used(options).cluster
+    cluster = cluster_used(options)
     ask(options, lambda client: _add(client, cluster, new, pair))
     print(new.config)
     print(new.key)

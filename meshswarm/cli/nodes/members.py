@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from attrs import evolve
 
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
 from meshswarm.cli.terminal.options import (
@@ -123,13 +124,15 @@ def leave(
 ) -> None:
     """Take the node of this host out of the cluster.
 
-    Its tasks move to other nodes within a minute, and then its process ends. This needs no client
-    context.
+    Its tasks move to other nodes within a minute, and then its process ends. If a task has its
+    volumes here, the command says so and ends, and the node leaves after `meshswarm volume move`.
+    This needs no client context, and ignores those of other clusters.
 
     Example: `meshswarm node leave`
     """
     import os
 
+    from meshswarm.cli.contexts.connection import context_for
     from meshswarm.cli.nodes.node_home import settings_file
     from meshswarm.node.leave_request import ask_to_leave
     from meshswarm.node.roster_file import RosterFile
@@ -140,31 +143,21 @@ def leave(
     options = options_of(ctx, output)
     settings = load_settings(settings_file(config), os.environ)
     own = settings.me
-    if options.context is None and not _has_context():
+    context = context_for(settings.cluster.id, options.context)
+    if context is None:
         start_of(settings, RosterFile(settings.node.data_dir).load())  # refuse a removed node
-        ask_to_leave(settings.node.data_dir, own.name, timeout, wait=not detach)
+        kept = ask_to_leave(settings.node.data_dir, own.name, timeout, wait=not detach)
+        _tell_kept(kept, detach)
         _show(options, [(own.name, "leaving")], is_complete=not detach)
         return
     _carry_out(
-        options,
+        evolve(options, context=context),
         [own.name],
         lambda view, name: RemoveMember(member_id=own.id, force=True),
         is_gone,
         detach,
         timeout,
     )
-
-
-def _has_context() -> bool:
-    """Return whether this host knows how to reach a cluster as a client."""
-    from meshswarm.cli.contexts.files import current
-    from meshswarm.errors import NotFound
-
-    try:
-        current()
-    except NotFound:
-        return False
-    return True
 
 
 def _set_role(
@@ -335,6 +328,7 @@ async def _change(
 
     from meshswarm.actions.waiting.wait import TABLES
     from meshswarm.cli.terminal.messages import say
+    from meshswarm.control.nodes.kept_tasks import why_node_stays
     from meshswarm.errors import MeshswarmError, WaitTimedOut
     from meshswarm.store.view import Table
 
@@ -349,8 +343,8 @@ async def _change(
             for name, effect in effects:  # these changes go on
                 say(f"{name}: {effect}")
             raise
-    if leaving := [name for name, effect in effects if effect == "leaving"]:
-        _tell_kept(view, leaving)
+    leaving = (node_named(view, name) for name, effect in effects if effect == "leaving")
+    _tell_kept([line for node_id in leaving for line in why_node_stays(view, node_id)], detach)
     if detach:
         return effects
     try:
@@ -373,16 +367,16 @@ async def _change(
     return effects
 
 
-def _tell_kept(view: "View", leaving: Sequence[str]) -> None:
-    """Warn of each task whose volumes keep one of these nodes from leaving."""
-    from meshswarm.actions.waiting.slots import slot_name
+def _tell_kept(reasons: Sequence[str], detach: bool) -> None:
+    """Warn of tasks whose data keeps a node, or raise an error in place of a wait without end."""
     from meshswarm.cli.terminal.messages import say
-    from meshswarm.control.volumes.host_volumes import held_by
+    from meshswarm.errors import MeshswarmError
 
-    for name in leaving:
-        for task in view.tasks_on(node_named(view, name)):
-            if task.is_live and task.slot and held_by(view, task):
-                say(
-                    f"warning: {name} stays as long as {slot_name(view, task)} has its volumes "
-                    "there: save the data, then give it up with `meshswarm volume forget`"
-                )
+    if reasons and not detach:
+        raise MeshswarmError(
+            "the removal has begun, but it waits for you to move data",
+            details=reasons,
+            hint="after that it completes by itself; `meshswarm node ls` shows when",
+        )
+    for reason in reasons:
+        say(f"warning: {reason}")

@@ -4,6 +4,7 @@ from meshswarm.control.nodes.drain import goes_by_ms
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import is_path
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
@@ -36,7 +37,7 @@ def way_off(view: View, task: Task) -> str:
     if is_down or not named:
         force = "" if is_down else " --force"
         return f"to give the data up: {forget_command(view, volumes, (task.node_id,))}{force}"
-    if paths := [one for one in named if one.startswith("/")]:
+    if paths := [one for one in named if is_path(one)]:
         return f"copy {paths[0]} to another node, as `meshswarm help volumes` says"
     return f"meshswarm volume move {named[0]} --from {node} --to NODE"
 

@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import stat
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, choose, config_home, cu
 from meshswarm.cli.contexts.line import PortableContext, context_in, context_of, line_of
 from meshswarm.cli.contexts.named import add, portable
 from meshswarm.cli.dev.layout import Layout, record
+from meshswarm.cli.dev.processes import note
 from meshswarm.cli.main import main
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.pasted_line import CONTEXT, JOIN_TOKEN, decode, encode
@@ -258,6 +260,8 @@ def test_the_order_of_preference(
     user.with_suffix(".later").rename(user)
     assert used(capsys) == ("user", "this user's client.toml")
     record(Layout(dev.parent))
+    assert used(capsys) == ("user", "this user's client.toml"), "the dev cluster does not run"
+    note(Layout(dev.parent).supervisor, os.getpid())
     assert used(capsys) == ("dev", "the last `meshswarm dev` of this host")
     add("prod", new_context("prod"))
     assert used(capsys) == ("dev", "the last `meshswarm dev` of this host")
