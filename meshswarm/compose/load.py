@@ -17,7 +17,15 @@ from meshswarm.compose.convert import stack as convert
 from meshswarm.compose.convert.build_specs import Build, builds_of
 from meshswarm.compose.convert.cron_services import with_cron_jobs
 from meshswarm.compose.convert.files import Content
-from meshswarm.compose.convert.project_files import FilePacker, Look, Taken, Writable, with_files
+from meshswarm.compose.convert.project_files import (
+    FilePacker,
+    FolderUse,
+    Look,
+    Taken,
+    Writable,
+    with_files,
+)
+from meshswarm.compose.convert.shared_folders import with_shared_folders
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.project import Project, SourceFile, variables_of
@@ -53,6 +61,10 @@ class Loaded:
     """The files and folders of the project that services mount. `files` has their contents."""
     writable: tuple[Writable, ...] = ()
     """The paths of the project that services may write. Volumes and files replace them."""
+    folders: tuple[FolderUse, ...] = ()
+    """The mounts of the project's folders."""
+    directory: str = ""
+    """The absolute path of the project's folder."""
 
 
 def load(
@@ -171,10 +183,11 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
     spec, files = convert.stack_spec(root, name=name, read=read)
     taken: tuple[Taken, ...] = ()
     writable: tuple[Writable, ...] = ()
+    folders: tuple[FolderUse, ...] = ()
     if look is not None:
         packer = FilePacker(name, cursor.session.directory, read, look)
         spec = with_files(spec, root, packer)
-        taken, writable = packer.taken, tuple(packer.writable)
+        taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
         files += tuple(content for one in taken for content in one.contents)
     silent = frozenset(
         f"{name}_{key}"
@@ -183,7 +196,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         and ((deploy := section.get("deploy")) is None or deploy.get("replicas") is None)
     )
     return Loaded(
-        spec=with_cron_jobs(with_backups(spec, root), root),
+        spec=with_shared_folders(with_cron_jobs(with_backups(spec, root), root), folders),
         files=files,
         warnings=(),
         without_replicas=silent,
@@ -191,4 +204,6 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         builds=builds_of(root, spec),
         taken=taken,
         writable=writable,
+        folders=folders,
+        directory=cursor.session.directory,
     )

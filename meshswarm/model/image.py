@@ -26,6 +26,17 @@ class Blob:
 
 
 @frozen(kw_only=True)
+class ProjectPath:
+    """A file or folder of the project that was deployed as `stack`."""
+
+    stack: str
+    path: str
+
+    def __str__(self) -> str:
+        return self.path if self.path.startswith("../") else f"./{self.path}"
+
+
+@frozen(kw_only=True)
 class Manifest:
     """The content of an image. It is the same for every engine and image store."""
 
@@ -34,6 +45,8 @@ class Manifest:
     """The lowest layer first. The digests are those that engines list under `RootFS.Layers`."""
     platform: str
     """`OS/ARCHITECTURE`, as the configuration has it."""
+    files: ProjectPath | None = None
+    """Set if this is no image for an engine: `config` is then the tar archive of this path."""
 
     @property
     def text(self) -> bytes:
@@ -43,12 +56,14 @@ class Manifest:
             media_type = f"application/vnd.oci.image.{kind}"
             return {"mediaType": media_type, "digest": blob.digest, "size": blob.size}
 
-        document = {
+        document: dict[str, object] = {
             "schemaVersion": 2,
             "mediaType": MANIFEST_TYPE,
             "config": described(self.config, "config.v1+json"),
             "layers": [described(layer, "layer.v1.tar") for layer in self.layers],
         }
+        if self.files is not None:
+            document["annotations"] = {"stack": self.files.stack, "path": self.files.path}
         return json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
 
     @property
@@ -94,10 +109,14 @@ class Image:
     """The nodes to which the image was pushed, in the order in which they pass it on."""
     pushed_at_ms: int = 0
     version: Version = Version(0)
+    is_discarded: bool = False
+    """Whether a user has removed this copy of a project's folder. New volumes then start empty."""
 
     @property
     def title(self) -> str:
         """Return the image's latest name, or the beginning of its digest."""
+        if self.manifest.files is not None:
+            return str(self.manifest.files)
         return self.names[-1].name if self.names else short(self.digest)
 
 

@@ -105,7 +105,7 @@ def forbidden_in(spec: TaskSpec, forbidden: Collection[str]) -> list[str]:
 def _is_own_storage(mount: Mount) -> bool:
     """Return whether the mount is known to show no path or disk of the host."""
     if mount.kind is not MountKind.VOLUME:
-        return mount.kind in (MountKind.TMPFS, MountKind.IMAGE)
+        return mount.kind in (MountKind.TMPFS, MountKind.IMAGE, MountKind.PROJECT)
     options = mount.driver_options
     if "/" in (mount.source or ""):  # an engine may take the name for a path
         return False

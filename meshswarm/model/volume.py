@@ -7,22 +7,37 @@ from attrs import Factory, field, frozen
 
 from meshswarm.ids import Index, NodeId, ServiceId, Version
 
+UNSENT = "unsent"
+"""The `content` of a mount until a deploy has sent it. No task starts with such a mount."""
+
+ARCHIVE_ROOT = "volume"
+"""The first member of a `content` archive: the folder that has all others."""
+
+SINGLE_FILE = "file"
+"""The `subpath` of a `PROJECT` mount whose content is one file."""
+
 
 class MountKind(Enum):
-    """The source of a mount: a path of the host, a named volume, memory, or an image."""
+    """The source of a mount: a path of the host, a named volume, memory, an image, or large
+    read-only files of the project."""
 
     BIND = "bind"
     VOLUME = "volume"
     TMPFS = "tmpfs"
     IMAGE = "image"
+    PROJECT = "project"
+
+
+WRITTEN_KINDS = tuple(kind for kind in MountKind if kind is not MountKind.PROJECT)
+"""The kinds that users can write as the `type` of a mount."""
 
 
 @frozen(kw_only=True)
 class Mount:
     """One mount of a task.
 
-    `source` is a host path (bind), a volume's full name, an image, or None (tmpfs). A volume
-    without a source is anonymous: it exists as long as its slot stays on the node.
+    `source` is a host path (bind), a volume's full name, an image, or None (tmpfs, project).
+    A volume without a source is anonymous: it exists as long as its slot stays on the node.
     """
 
     kind: MountKind
@@ -54,6 +69,16 @@ class Mount:
     recursive: str = "enabled"
     """Bind only: whether mounts below the source are mounted too, and are read-only too: enabled,
     disabled, writable or readonly, as in Compose."""
+    project_path: str = ""
+    """The path of the project that the whole mount source stands for. It is set only with
+    `content`, or if `subpath` is a part of that folder."""
+    content: str = ""
+    """The digest of the path's archive among the cluster's images. It fills an empty volume."""
+
+    @property
+    def is_part_of_folder(self) -> bool:
+        """Return whether this is a folder in the volume that stands for a folder of the project."""
+        return self.kind is MountKind.VOLUME and bool(self.project_path and self.subpath)
 
     @property
     def can_be_labelled(self) -> bool:

@@ -35,8 +35,9 @@ def _add_disks(agent: Agent) -> None:
 
 def _add_images(agent: Agent) -> None:
     # These imports load Docker's SDK, which a node without an engine does not need.
-    pinned = getattr(agent.runtimes.get(RuntimeKind.DOCKER), "pinned", None)
-    if pinned is None:
+    docker = agent.runtimes.get(RuntimeKind.DOCKER)
+    pinned, seeds = getattr(docker, "pinned", None), getattr(docker, "seeds", None)
+    if pinned is None or seeds is None:
         return
     from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
     from meshswarm.features.images.agent.cluster_calls import ClusterCalls
@@ -52,6 +53,7 @@ def _add_images(agent: Agent) -> None:
     )
     service.serve(agent.endpoint)
     pinned.supply = service.supply
+    seeds.fetched = service.archives.fetched
     agent.parts["images"] = service.run
 
 

@@ -21,6 +21,7 @@ from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
+from meshswarm.store.guards.folders import stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by
@@ -66,6 +67,8 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
             if access.stacks:
                 _check_hosts(spec, client, access, owners)
                 guard.check(spec)
+                mounted = (Touched("stack", name, name) for name in stacks_in_mounts(view, spec))
+                _check_touched(mounted, client, access, owners)
 
 
 def _check_queries(command: Simple, client: str, access: Access, view: View) -> None:
@@ -194,8 +197,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             | job_commands.CancelRun(service_id=service_id)
         ):
             yield from _by_id(service_id, view)
-        case image_commands.PutImage():
-            pass  # an image without a name changes no deploy
+        case image_commands.PutImage(manifest=manifest):  # without a name it changes no deploy
+            yield from (Touched("stack", one, one) for one in stacks_in_manifest(view, manifest))
         case image_commands.NameImage(stack=scope) | image_commands.RemoveImage(stack=scope):
             yield Touched("stack", scope, scope) if scope else Touched("an image", "for all stacks")
         case commands.PutConfig(name=name) | commands.RemoveConfig(name=name):

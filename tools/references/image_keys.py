@@ -4,7 +4,7 @@ IMAGE = {
     "name": "The name under which it was pushed; null until its first push has ended",
     "digest": "Its identity in the cluster",
     "reference": "What `image rm` takes: the name if it is current, or else the digest",
-    "state": "`current`, `earlier`, `unused` or `incomplete`",
+    "state": "`current`, `earlier`, `unused`, `incomplete` or `files`",
     "stack": "The only stack for which the name holds; null for all stacks",
     "platform": "The system and architecture that it runs on",
     "size_bytes": "The size of its uncompressed layers",

@@ -78,6 +78,7 @@ def _size(value: int) -> str:
 
 
 REFUSED = "The command is refused"
+STREAMED = "The file or folder is streamed to the nodes"
 FAULT = "The file is refused, with the line"
 NO_MEASURE = "The measure is missing, so no step goes down"
 
@@ -207,10 +208,10 @@ LIMITS = {
         Limit("Length of a service's full name", f"{convert.MAX_NAME} characters", FAULT),
         Limit("Published ports of a service", _number(ports.MAX_PORTS), FAULT),
         Limit("Services under `depends_on`", _number(dependencies.MAX_DEPENDENCIES), FAULT),
-        Limit("Size of a project file that is sent", _size(project_files.MAX_FILE_BYTES), FAULT),
-        Limit("Size of all project files that are sent", _size(project_files.MAX_ALL_BYTES), FAULT),
+        Limit("Size of a project file in configs", _size(project_files.MAX_FILE_BYTES), STREAMED),
+        Limit("Size of all project files in configs", _size(project_files.MAX_ALL_BYTES), STREAMED),
         Limit(
-            "Entries of a project folder that is sent", _number(project_files.MAX_ENTRIES), FAULT
+            "Entries of a project folder in configs", _number(project_files.MAX_ENTRIES), STREAMED
         ),
     ),
     "The dashboard": (

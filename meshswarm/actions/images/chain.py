@@ -50,6 +50,18 @@ def chain_of(
     return chain, warnings
 
 
+def keepers_for(view: View, name: str) -> list[NodeId]:
+    """Return the nodes that take the archive of a project's path. Drained ones come last."""
+    up = sorted(engine_nodes(view), key=lambda node: node.availability is Availability.DRAIN)
+    if able := [node.id for node in up if not _why(node)]:
+        return able[:KEEPERS]
+    raise Conflict(
+        f"no node with an engine can take {name}",
+        details=[f"{node.name}: {_why(node)}" for node in up],
+        hint="meshswarm node ls",
+    )
+
+
 def _platform(node: Node) -> str:
     return platform_of(f"{node.description.os}/{node.description.arch}")
 

@@ -3,11 +3,11 @@
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
+from typing import Protocol
 
 from attrs import define
 
 from meshswarm.actions.events import Tell, ignore, info
-from meshswarm.actions.images.local_image import LocalImage
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats import codec
@@ -36,6 +36,13 @@ QUICK_S = 0.2
 
 MAX_ASKED = 16
 """How many nodes are asked at once, so that the bulk lane has room for the upload."""
+
+
+class Blobs(Protocol):
+    """The blobs on this host."""
+
+    async def read(self, blob: Blob, offset: int, count: int) -> list[bytes]:
+        """Return up to `count` pieces of a blob."""
 
 
 @define
@@ -68,7 +75,7 @@ class Delivery:
         view: View,
         chain: Mapping[NodeId, bool],
         name: str,
-        local: LocalImage | None,
+        local: Blobs | None,
         tell: Tell = ignore,
     ) -> None:
         self._client, self._name, self._local, self._tell = client, name, local, tell
@@ -76,6 +83,7 @@ class Delivery:
             Target(one, view.nodes[one].name, loads, said_s=time.monotonic())
             for one, loads in chain.items()
         ]
+        self._part = "a layer" if any(chain.values()) else "it"
         self._asking = asyncio.Semaphore(MAX_ASKED)
 
     async def begin(self, image: Image) -> None:
@@ -106,7 +114,8 @@ class Delivery:
 
     def _has(self, enough: int) -> bool:
         done = [one for one in self.targets if one.is_done]
-        return len(done) >= enough and any(one.loads for one in done)
+        needs_engine = any(one.loads for one in self.targets)
+        return len(done) >= enough and any(one.loads or not needs_engine for one in done)
 
     def error(self, message: str) -> MeshswarmError:
         """Return an error that lists the failures of the nodes."""
@@ -153,7 +162,7 @@ class Delivery:
             target.failure = error
 
     async def _upload(
-        self, local: LocalImage, target: Target, link: NodeLink, blob: Blob, offset: int
+        self, local: Blobs, target: Target, link: NodeLink, blob: Blob, offset: int
     ) -> None:
         """Send a blob until it ends or the node wants another offset."""
         room, count = asyncio.Semaphore(IN_FLIGHT), 1
@@ -178,7 +187,7 @@ class Delivery:
                     break
                 group.create_task(put(offset, pieces), name="image upload")
                 amount = f"{megabytes(offset)} of {megabytes(blob.size)}"
-                self._show(target, f"sending a layer to {target.name}: {amount}")
+                self._show(target, f"sending {self._part} to {target.name}: {amount}")
                 offset += len(pieces) * PIECE_BYTES
                 pieces = await local.read(blob, offset, count)
         if failure := next(filter(None, stops), None):

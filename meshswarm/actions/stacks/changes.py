@@ -1,6 +1,6 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -8,7 +8,8 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks.network_specs import fitted_stack
 from meshswarm.actions.checks.routes import with_entry
-from meshswarm.compose.convert.project_files import PATH_LABEL, Writable
+from meshswarm.actions.stacks.folder_volumes import with_kept_folders
+from meshswarm.compose.convert.project_files import PATH_LABEL
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.errors import Conflict
@@ -17,7 +18,7 @@ from meshswarm.model.image import short
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume import Mount
+from meshswarm.model.volume import MountKind
 from meshswarm.reports.plain import plain
 from meshswarm.store.handlers import autoscale
 from meshswarm.store.handlers.jobs import jobs_of
@@ -61,13 +62,11 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
     """Return the stack, with the present number of replicas where its file does not set one.
 
     So a deploy does not undo `service scale`. Services also keep the data that they write, see
-    `with_kept_data`, and their networks and ports are fitted to the cluster.
+    `with_kept_folders`, and their networks and ports are fitted to the cluster.
     """
 
     def kept(spec: ServiceSpec) -> ServiceSpec:
         present = view.service_named(spec.name)
-        if present is not None:
-            spec = with_kept_data(spec, present.spec, loaded.writable)
         if spec.autoscale is not None:
             return autoscale.with_kept_replicas(view, spec)
         if spec.name not in loaded.without_replicas or present is None:
@@ -75,47 +74,9 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
         is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
         return evolve(spec, replicas=present.spec.replicas) if is_alike else spec
 
-    stack = evolve(loaded.spec, services=tuple(map(kept, loaded.spec.services)))
+    stack = with_kept_folders(view, loaded)
+    stack = evolve(stack, services=tuple(map(kept, stack.services)))
     return fitted_stack(view, with_entry(view, stack))
-
-
-def with_kept_data(
-    spec: ServiceSpec, present: ServiceSpec, writable: Iterable[Writable]
-) -> ServiceSpec:
-    """Return the new spec, but with the present mounts of all paths that services may write.
-
-    A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
-    the project does not change the service.
-    """
-    for one in writable:
-        target, task, had = one.mount.target, spec.task, present.task
-        if one.service != spec.name:
-            continue
-        now = [mount for mount in task.mounts if mount.target == target]
-        kept = [mount for mount in had.mounts if mount.target == target]
-        is_same_volume = _volumes(now) == _volumes(kept)
-        if kept != [one.mount] and not (now and is_same_volume):
-            continue
-        mounts = [*(mount for mount in task.mounts if mount.target != target), *kept]
-        files = [use for use in task.files if use.target != target]
-        files += [use for use in had.files if use.target == target]
-        mounts.sort(key=_by_target(one.targets))
-        files.sort(key=_by_target(one.targets))
-        spec = evolve(spec, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))
-    return spec
-
-
-def _volumes(mounts: Iterable[Mount]) -> list[tuple[str | None, bool]]:
-    return [(mount.source, mount.read_only) for mount in mounts]
-
-
-def _by_target(targets: tuple[str, ...]) -> Callable[[Mount | FileUse], int]:
-    """Return a sort key that puts files and mounts in the order of the Compose file."""
-
-    def place(one: Mount | FileUse) -> int:
-        return targets.index(one.target) if one.target in targets else -1
-
-    return place
 
 
 def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
@@ -186,6 +147,13 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
         return {path: short(part) or None}
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
+    if path == ("task", "mounts"):
+        large = [one for one in part if one.kind is MountKind.PROJECT]
+        others = [one for one in part if one not in large]
+        named: dict[Path, object] = {
+            (FILES, f"{one.project_path} at {one.target}"): one for one in large
+        }
+        return {path: plain(others), **named}
     if path == ("autoscale",) and part is not None:
         inner = attrs.asdict(part, recurse=False).items()
         return {k: v for name, one in inner for k, v in _values(one, (*path, name), paths).items()}

@@ -1,8 +1,8 @@
 """Deploy a stack: build its images, prepare and propose it, and wait until it runs."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
-from attrs import frozen
+from attrs import Factory, frozen
 
 from meshswarm.actions.builds.choice import wanted_builds
 from meshswarm.actions.checks.after import (
@@ -28,6 +28,8 @@ from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
 from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes
 from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
+from meshswarm.actions.stacks.folder_sending import with_contents
+from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
 from meshswarm.actions.stacks.waiting_tasks import try_again
 from meshswarm.actions.waiting.slots import Goal
@@ -35,6 +37,7 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
+from meshswarm.model.image import ProjectPath
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import PutStack
 from meshswarm.store.view import Table, View
@@ -48,6 +51,8 @@ class Submitted:
     effects: Effects
     without_replicas: Collection[str]
     """The services whose file leaves the number of replicas as it is."""
+    folders: Mapping[str, ProjectPath] = Factory(dict)
+    """The folders of the project whose volumes no task had used, by these volumes."""
 
 
 async def deploy(
@@ -94,6 +99,7 @@ async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -
     """Prepare a stack whose images exist, and propose it with its configs and secrets."""
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
+    spec = await with_contents(client, before, loaded, spec, tell, sends=True)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
     await put_files(client, loaded, tell)
@@ -111,7 +117,12 @@ async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -
         tell(Accepted(effects))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         await try_again(client, unchanged & {service.name for service in spec.services}, tell)
-    return Submitted(spec=spec, effects=effects, without_replicas=loaded.without_replicas)
+    return Submitted(
+        spec=spec,
+        effects=effects,
+        without_replicas=loaded.without_replicas,
+        folders=new_volumes(before, loaded, spec),
+    )
 
 
 async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: Tell) -> None:
@@ -175,6 +186,9 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     over = completed(view, spec.name)
     ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""
     yield from resting or [f"stack {spec.name} runs as the file says{ended}"]
+    for volume, folder in stack.folders.items():
+        if nodes := nodes_running_on(view, spec.name, volume):
+            yield whereabouts(volume, folder, nodes)
     for service in spec.services:
         if service.replicas == 0 and service.autoscale is not None:
             yield f"{service.name} is idle at 0 replicas; autoscaling starts it when it is needed"

@@ -10,6 +10,7 @@ from meshswarm.actions.events import Effects, Tell, ignore
 from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
+from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -62,6 +63,7 @@ async def dry_run(
             await check_project(client, loaded.spec, choices.project)
         await foretell_builds(client, loaded, choices.rebuild, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)
+        stack = await with_contents(client, view, loaded, stack, tell, sends=False)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)

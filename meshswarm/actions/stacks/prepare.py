@@ -15,6 +15,7 @@ from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
+from meshswarm.actions.stacks.folder_sending import check_folders
 from meshswarm.actions.stacks.kept_files import warn_of_kept_files
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -83,6 +84,7 @@ async def prepare(
     """Return the checked stack with the digests of its images, and the commands that must come
     before it. The cluster does not change."""
     stack = checked_stack(view, loaded, choices, tell)
+    await check_folders(view, loaded, stack, tell)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)
     own = {(file.kind, file.name) for file in loaded.files}

@@ -40,6 +40,9 @@ def images(view: View, now_ms: int) -> Listing:
 
 
 def _shown(image: Image) -> list[ImageName]:
+    if (files := image.manifest.files) is not None:
+        name = ImageName(name=str(files), stack=files.stack, is_current=False)
+        return [] if image.is_discarded else [name]
     current = [one for one in image.names if one.is_current]
     return current or list(image.names[-1:]) or [ImageName(name="", is_current=False)]
 
@@ -47,6 +50,8 @@ def _shown(image: Image) -> list[ImageName]:
 def image_row(view: View, image: Image, name: ImageName, *, is_pinned: bool) -> Row:
     """Return the row of an image under one name. Its keys are the JSON contract."""
     earlier = "earlier" if is_pinned else "unused" if name.name else "incomplete"
+    if image.manifest.files is not None and is_pinned:
+        earlier = "files"
     return {
         "name": name.name or None,
         "digest": image.digest,
@@ -80,4 +85,4 @@ def removal(view: View, text: str, stack: str) -> RemoveImage:
         raise NotFound(f"the cluster has no image {text!r}", hint=hint)
     if len(found) > 1:
         raise Invalid(f"{len(found)} digests begin with {text}", hint="give more of the digest")
-    return RemoveImage(name=found[0])
+    return RemoveImage(name=found[0], stack=stack if view.images[found[0]].manifest.files else "")

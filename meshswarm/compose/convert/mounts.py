@@ -10,9 +10,9 @@ from typing import Any
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, host_path, section, text
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
-from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume import WRITTEN_KINDS, Mount, MountKind
 
-KINDS = {kind.value: kind for kind in MountKind}
+KINDS = {kind.value: kind for kind in WRITTEN_KINDS}
 PROPAGATIONS = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
 
 RECURSIONS = ("enabled", "disabled", "writable", "readonly")
@@ -214,7 +214,7 @@ def _source(long: Section, kind: MountKind) -> str | None:
             if not source:
                 long.cursor.fault("needs a `source`, the name of the image")
             return source
-        case MountKind.TMPFS:
+        case MountKind.TMPFS | MountKind.PROJECT:
             if source is not None:
                 long.at("source").cannot_run("a tmpfs has no source")
             return None

@@ -4,6 +4,9 @@ Other hosts do not have these files, so the cluster keeps them as configs: a fil
 folder as a tar archive. Content that services only read is part of them, so new content is a new
 revision. A folder that a service may write becomes a volume, which is filled with the content while
 it is empty. All services that mount the folder have this volume.
+
+Content that is too large for configs is not read here. Its mount is marked `UNSENT`, and the deploy
+streams it to the nodes.
 """
 
 import hashlib
@@ -24,22 +27,21 @@ from meshswarm.compose.source.assembly import Read
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume import SINGLE_FILE, UNSENT, Mount, MountKind
 
 MAX_FILE_BYTES = 1 << 20
-"""The largest size of a single file."""
+"""The largest size of a single file in a config."""
 
 MAX_ALL_BYTES = 16 << 20
-"""The largest size of all files of one project."""
+"""The largest size of all files in the configs of one project."""
 
 MAX_ENTRIES = 5_000
-"""The largest number of files, folders and links in one folder."""
+"""The largest number of files, folders and links in one folder that travels as configs."""
 
 PATH_LABEL = "io.meshswarm.path"
 """The label of a config with the path of its file in the project."""
 
 _PIECE = MAX_BYTES[FileKind.CONFIG]
-_WAYS_OUT = "bring it in an image or a volume, or write the absolute path that it has on the nodes"
 
 
 class EntryKind(Enum):
@@ -80,6 +82,23 @@ class Writable:
     """The targets of all mounts of the service in the file, in their order."""
 
 
+@frozen(kw_only=True)
+class FolderUse:
+    """A mount of a folder of the project, and what replaces it unless it is part of another one."""
+
+    service: str
+    """The full name of the service or job."""
+    path: str
+    """The path relative to the project's folder."""
+    is_written: bool
+    """Whether this or another service may write exactly this folder."""
+    mount: Mount
+    targets: tuple[str, ...]
+    """The targets of all mounts of the service in the file, in their order."""
+    mounts: tuple[Mount, ...]
+    files: tuple[FileUse, ...]
+
+
 Look = Callable[[str, int], tuple[Entry, ...]]
 """Lists the entries at an absolute path, itself first, up to a maximum number.
 
@@ -101,9 +120,9 @@ class Taken:
     is_executable: bool = False
 
     @property
-    def is_idle(self) -> bool:
-        """Return whether it has no effect: an empty folder does not fill a volume."""
-        return self.form is FileForm.SEED and not self.files
+    def is_large(self) -> bool:
+        """Return whether it is streamed to the nodes. Its size and content are then unknown."""
+        return not self.contents
 
     def uses(self, target: str) -> tuple[FileUse, ...]:
         """Return the file uses that give a task this file or folder at `target`."""
@@ -122,6 +141,7 @@ class FilePacker:
         self._stack, self._directory, self._read, self._look = stack, directory, read, look
         self._taken: dict[tuple[str, bool], Taken | None] = {}
         self.writable: list[Writable] = []
+        self.folders: list[FolderUse] = []
         self.written: frozenset[str] = frozenset()
         """The absolute paths that services may write."""
         self._left = MAX_ALL_BYTES
@@ -129,7 +149,7 @@ class FilePacker:
     @property
     def taken(self) -> tuple[Taken, ...]:
         """Return all packed files and folders, in the order of the services."""
-        return tuple(one for one in self._taken.values() if one is not None and not one.is_idle)
+        return tuple(one for one in self._taken.values() if one is not None and not one.is_large)
 
     def pack(
         self, source: str, place: Cursor, *, is_seed: bool = False, is_optional: bool = False
@@ -145,7 +165,7 @@ class FilePacker:
             try:
                 self._taken[key] = self._packed(source, is_seed=is_seed, is_optional=is_optional)
             except (Unfit, OSError) as error:
-                place.fault(f"`{self._shown(source)}` {error}")
+                place.fault(f"`{self.path_of(source)}` {error}")
         return self._taken[key]
 
     def kind_of(self, source: str) -> EntryKind | None:
@@ -155,53 +175,52 @@ class FilePacker:
         except OSError:
             return None
 
-    def around(self, source: str) -> str:
-        """Return the path of a folder that services may write and that this one is in, or ""."""
-        outer = (one for one in sorted(self.written) if source.startswith(f"{one}/"))
-        # Services that mount the whole project, as for development, rarely mean this folder.
-        return next((self._shown(one) for one in outer if one != self._directory), "")
-
     def volume_of(self, source: str) -> str:
         """Return the name of the volume that replaces a folder that services may write."""
         return self._name(source)
 
     def _packed(self, source: str, *, is_seed: bool, is_optional: bool) -> Taken:
+        try:
+            return self._read_whole(source, is_seed=is_seed, is_optional=is_optional)
+        except PermissionError:
+            if not is_seed:
+                raise
+            # A database's folder belongs to its user. Only the first deploy needs to read it.
+            return self._large(source, is_folder=True)
+
+    def _large(self, source: str, *, is_folder: bool) -> Taken:
+        form = FileForm.FOLDER if is_folder else FileForm.WHOLE
+        return Taken(path=self.path_of(source), files=None, size=0, contents=(), form=form)
+
+    def _read_whole(self, source: str, *, is_seed: bool, is_optional: bool) -> Taken:
         entries = self._look(source, MAX_ENTRIES + 1)
         if not entries and is_optional:
             entries = (Entry(kind=EntryKind.FOLDER),)
         if not entries:
             raise Unfit("is not in the project; for a path of the nodes write an absolute one")
-        self._check(entries)
+        is_folder, size = entries[0].kind is EntryKind.FOLDER, sum(one.size for one in entries)
+        is_large = len(entries) > MAX_ENTRIES or size > self._left
+        is_large = is_large or any(one.size > MAX_FILE_BYTES for one in entries)
+        if not (is_large and is_seed):  # a database may leave its socket among its files
+            _refuse_special(entries)
+        if is_large:
+            return self._large(source, is_folder=is_folder)
+        self._left -= size
         files = [one for one in entries if one.kind is EntryKind.FILE]
         contents = {one.path: self._content(source, one) for one in files}
-        is_folder = entries[0].kind is EntryKind.FOLDER
         data, form = contents.get("", b""), FileForm.WHOLE
         if is_seed:
             data, form = archive_of(entries, contents, is_seed=True), FileForm.SEED
         elif is_folder:
             data, form = archive_of(entries[1:], contents), FileForm.FOLDER
         return Taken(
-            path=self._shown(source),
+            path=self.path_of(source),
             files=len(files) if is_folder else None,
             size=sum(map(len, contents.values())),
             contents=self._pieces(source, data, ".seed" if is_seed else ""),
             form=form,
             is_executable=not is_folder and entries[0].is_executable,
         )
-
-    def _check(self, entries: tuple[Entry, ...]) -> None:
-        """Raise `Unfit` for files that are too large, before any is read."""
-        if len(entries) > MAX_ENTRIES:
-            raise Unfit(f"has more than {MAX_ENTRIES} files, too many to send: {_WAYS_OUT}")
-        for one in entries:
-            which = f"has `{one.path:.100}`, which" if one.path else "is a file that"
-            if one.kind is EntryKind.OTHER:
-                raise Unfit(f"{which} is neither file nor folder; write an absolute path for it")
-            if one.size > MAX_FILE_BYTES:
-                raise Unfit(f"{which} has more than 1 MiB, too much to send: {_WAYS_OUT}")
-        self._left -= sum(one.size for one in entries)
-        if self._left < 0:
-            raise Unfit(f"makes the project's files more than 16 MiB in all: {_WAYS_OUT}")
 
     def _content(self, source: str, entry: Entry) -> bytes:
         content = self._read(posixpath.join(source, entry.path) if entry.path else source)
@@ -216,19 +235,31 @@ class FilePacker:
                 kind=FileKind.CONFIG,
                 name=self._name(source) + ending + (f".{start // _PIECE}" if start else ""),
                 data=data[start : start + _PIECE],
-                labels={PATH_LABEL: self._shown(source)},
+                labels={PATH_LABEL: self.path_of(source)},
             )
             for start in range(0, max(1, len(data)), _PIECE)
         )
 
     def _name(self, source: str) -> str:
-        path = self._shown(source)
-        mark = hashlib.blake2b(path.encode(), digest_size=4).hexdigest()
-        readable = re.sub(r"[^a-zA-Z0-9._-]+", "-", path).strip("-.")
-        return f"{self._stack}_{readable}"[:46] + f".{mark}"
+        return name_of(self._stack, self.path_of(source))
 
-    def _shown(self, source: str) -> str:
+    def path_of(self, source: str) -> str:
+        """Return an absolute path relative to the project's folder."""
         return posixpath.relpath(source, self._directory)
+
+
+def name_of(stack: str, path: str) -> str:
+    """Return the name of the volume or the first config that replaces a path of the project."""
+    mark = hashlib.blake2b(path.encode(), digest_size=4).hexdigest()
+    readable = re.sub(r"[^a-zA-Z0-9._-]+", "-", path).strip("-.")
+    return f"{stack}_{readable}"[:46] + f".{mark}"
+
+
+def _refuse_special(entries: Iterable[Entry]) -> None:
+    for one in entries:
+        if one.kind is EntryKind.OTHER:
+            which = f"has `{one.path:.100}`, which" if one.path else "is a file that"
+            raise Unfit(f"{which} is neither file nor folder; write an absolute path for it")
 
 
 def archive_of(
@@ -302,15 +333,27 @@ def _with_files(service: ServiceSpec, section: Section, packer: FilePacker) -> S
     if task.runtime is not RuntimeKind.DOCKER:
         return service
     mounts: list[Mount] = []
-    files = list(task.files)
+    files, targets = list(task.files), tuple(one.target for one in task.mounts)
     for mount, place in _mounted(service, section):
         if not _is_of_project(mount, place):
             mounts.append(mount)
             continue
         if str(mount.source) in packer.written:
-            targets = tuple(one.target for one in task.mounts)
             packer.writable.append(Writable(service=service.name, mount=mount, targets=targets))
         volume, uses = _packed(mount, place, packer)
+        source = str(mount.source)
+        if packer.kind_of(source) is not EntryKind.FILE:
+            packer.folders.append(
+                FolderUse(
+                    service=service.name,
+                    path=packer.path_of(source),
+                    is_written=source in packer.written,
+                    mount=mount,
+                    targets=targets,
+                    mounts=volume,
+                    files=uses,
+                )
+            )
         mounts += volume
         files += uses
     return evolve(service, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))
@@ -324,29 +367,36 @@ def _packed(
     kind = packer.kind_of(source)
     is_single = kind is EntryKind.FILE
     is_missing = kind is None and not _is_named_like_file(source)
-    if not is_single and (outer := packer.around(source)):
-        place.warn(
-            f"the folder is in `{outer}`, which a service may write: changes there do not reach "
-            f"this mount, nor the other way round. To share them, mount `{outer}` here too"
-        )
     if is_single or source not in packer.written:
         if not mount.read_only:
             place.warn("a single file is sent read-only; mount its folder if the service writes it")
         if is_missing:
             place.warn("the folder is not in the project, so the service gets an empty one")
         taken = packer.pack(source, place, is_optional=is_missing)
+        if taken is not None and taken.is_large:
+            copy = Mount(
+                kind=MountKind.PROJECT,
+                target=mount.target,
+                read_only=True,
+                subpath=SINGLE_FILE if is_single else "",
+                project_path=taken.path,
+                content=UNSENT,
+            )
+            return (copy,), ()
         return (), (() if taken is None else taken.uses(mount.target))
     if kind is None:
         place.warn("the folder is not in the project, so the service gets an empty volume")
     taken = None if kind is None else packer.pack(source, place, is_seed=True)
-    uses = () if taken is None or taken.is_idle else taken.uses(mount.target)
+    uses = () if taken is None or taken.is_large else taken.uses(mount.target)
     volume = Mount(
         kind=MountKind.VOLUME,
         source=packer.volume_of(source),
         target=mount.target,
         read_only=mount.read_only,
-        no_copy=bool(uses),
+        no_copy=taken is not None,
     )
+    if taken is not None and taken.is_large:
+        volume = evolve(volume, project_path=taken.path, content=UNSENT)
     return (volume,), uses
 
 

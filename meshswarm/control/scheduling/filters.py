@@ -20,7 +20,7 @@ from meshswarm.model.placement import Affinity
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
 from meshswarm.model.service import Comparison, Constraint, TaskSpec
-from meshswarm.store.versions import WITH_NETWORKS, is_earlier
+from meshswarm.store.versions import WITH_FOLDERS, WITH_NETWORKS, is_earlier
 
 MAX_REASONS = 6
 """How many different refusals an explanation lists; it counts the others."""
@@ -143,6 +143,17 @@ def forwards_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
     )
 
 
+def mounts_project(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
+    """Refuse a node that would start the task without the project's files."""
+    if not (path := _project_path(spec)) or not is_earlier(node, WITH_FOLDERS):
+        return None
+    return Refusal(one="runs", many="run", rest=f"an earlier release, which cannot mount {path}")
+
+
+def _project_path(spec: TaskSpec) -> str:
+    return next((mount.project_path for mount in spec.mounts if mount.project_path), "")
+
+
 def gets_image(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
     """Refuse a node that lacks the task's image and is too low on disk space to get it."""
     if not cannot_get_image(node, spec):
@@ -214,6 +225,7 @@ BY_NODE: tuple[tuple[Filter, Callable[[TaskSpec], object]], ...] = (
     (allows_powers, powers_of),
     (encrypts, _encrypted_network),
     (forwards_ports, needs_forwarding),
+    (mounts_project, _project_path),
 )
 """Filters that depend on the node and the task's spec, each with a test whether the spec needs
 it."""

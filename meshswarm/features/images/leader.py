@@ -44,7 +44,7 @@ def check_needs(view: View, node_id: NodeId, digest: str) -> None:
     if image and (node_id in image.nodes or node_id in _keepers(image, _able(view))):
         return
     tasks = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
-    if not any(view.spec_of(task).task.image_digest == digest for task in tasks):
+    if not any(digest in view.spec_of(task).task.digests for task in tasks):
         raise Denied(f"no task of this node runs the image {short(digest)}")
 
 
@@ -102,6 +102,8 @@ def _able(view: View) -> dict[NodeId, Node]:
 
 
 def _keepers(image: Image, able: dict[NodeId, Node]) -> list[NodeId]:
+    if image.is_discarded:
+        return []
     substitutes = (one for one, node in able.items() if not node.description.low_disk)
     keepers: list[NodeId] = []
     for one in chain(image.nodes, substitutes):
@@ -116,7 +118,7 @@ def _running(view: View, digest: str) -> set[NodeId | None]:
     """Return the nodes with tasks of the image, also ended ones."""
     nodes: set[NodeId | None] = set()
     for service_id, revisions in view.revisions.items():
-        if numbers := {at for at, one in revisions.items() if one.task.image_digest == digest}:
+        if numbers := {at for at, one in revisions.items() if digest in one.task.digests}:
             tasks = (view.tasks[one] for one in view.tasks_by_service.get(service_id, ()))
             nodes.update(task.node_id for task in tasks if task.revision in numbers)
     return nodes

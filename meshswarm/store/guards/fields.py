@@ -54,7 +54,7 @@ FIELDS: Mapping[type, Reach] = {
     Mount: Reach(
         """target read_only external propagation selinux create_host_path no_copy size_bytes mode
         subpath recursive""",
-        stacks="kind source labels",
+        stacks="kind source labels project_path content",
         host="kind source driver driver_options",
     ),
     network.NetworkUse: Reach(

@@ -15,7 +15,9 @@ from meshswarm.model.image import (
     repository_of,
     short,
 )
-from meshswarm.store.lookups.images import pinned_digests, users_of
+from meshswarm.model.volume import MountKind
+from meshswarm.store.lookups.images import mounts_of, pinned_digests, users_of
+from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
@@ -66,7 +68,8 @@ def put_image(transaction: Transaction, command: PutImage) -> Effects:
     for old in outdated:
         if old != digest:
             transaction.drop_row(Table.IMAGES, old)
-    transaction.put_row(Table.IMAGES, digest, evolve(row, nodes=nodes, pushed_at_ms=view.clock_ms))
+    row = evolve(row, nodes=nodes, pushed_at_ms=view.clock_ms, is_discarded=False)
+    transaction.put_row(Table.IMAGES, digest, row)
     return ()
 
 
@@ -92,7 +95,7 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
     view, name, stack = transaction.view, familiar(command.name), command.stack
     check_name(name)
     row = view.images.get(command.digest)
-    if row is None:
+    if row is None or row.manifest.files is not None:
         raise NotFound(f"there is no image {short(command.digest)}", hint="push it again")
     names = [one for one in row.names if (one.name, one.stack) != (name, stack)]
     if len(names) >= MAX_NAMES:
@@ -112,6 +115,9 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
 def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
     """Remove names of an image, and its row if nothing needs it."""
     view, name, stack = transaction.view, familiar(command.name), command.stack
+    row = view.images.get(name)
+    if row and row.manifest.files and stack in ("", row.manifest.files.stack):
+        return _discard(transaction, row, force=command.force)
     if not stack and (row := view.images.get(name)) is not None:
         row = evolve(row, names=tuple(evolve(one, is_current=False) for one in row.names))
     elif (row := _holder(view, name, stack)) is not None:
@@ -131,6 +137,26 @@ def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
         return ((name, "untagged" if is_named else f"untagged, and kept for {purpose}"),)
     transaction.drop_row(Table.IMAGES, row.digest)
     return ((name, "removed"),)
+
+
+def _discard(transaction: Transaction, row: Image, *, force: bool) -> Effects:
+    """Give up the copy of a project's path. While a spec names it, the row stays and says so."""
+    view = transaction.view
+    mounts = mounts_of(view, row.digest)
+    if any(one.kind is MountKind.PROJECT for one in mounts):
+        users = ", ".join(users_of(view, row.digest)) or "a rollback"
+        raise Conflict(f"{row.title} is mounted by {users}", hint="it goes with its last user")
+    filled = {name for held in view.held_volumes.values() for name in places_of(held)}
+    if not force and any(one.source not in filled for one in mounts):
+        raise Conflict(
+            f"no task has started on the volume of {row.title} yet",
+            hint="wait until the service runs; with `--force` it starts without these files",
+        )
+    if mounts:
+        transaction.put_row(Table.IMAGES, row.digest, evolve(row, nodes=(), is_discarded=True))
+    else:
+        transaction.drop_row(Table.IMAGES, row.digest)
+    return ((row.title, "removed"),)
 
 
 def _holder(view: View, name: str, stack: str) -> Image | None:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from meshswarm.model.image import Image, familiar
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.model.volume import Mount
 from meshswarm.store.view import View
 
 KEEPERS = 2
@@ -27,14 +28,23 @@ def image_named(view: View, name: str, stack: str | None) -> Image | None:
 
 def users_of(view: View, digest: str) -> list[str]:
     """Return the names of the services and jobs whose present spec has this digest."""
-    return sorted(name for name, task in _present_specs(view) if task.image_digest == digest)
+    return sorted(name for name, task in _present_specs(view) if digest in task.digests)
 
 
 def pinned_digests(view: View) -> set[str]:
-    """Return the digests that services, jobs and kept revisions run."""
+    """Return the digests that services, jobs and kept revisions run or mount."""
+    return {digest for task in _needed_specs(view) for digest in task.digests}
+
+
+def mounts_of(view: View, digest: str) -> list[Mount]:
+    """Return the mounts of services, jobs and kept revisions that have this content."""
+    return [one for task in _needed_specs(view) for one in task.mounts if one.content == digest]
+
+
+def _needed_specs(view: View) -> tuple[TaskSpec, ...]:
     kept = (one.task for numbered in view.revisions.values() for one in numbered.values())
     present = (task for _, task in _present_specs(view))
-    return {task.image_digest for task in (*kept, *present)} - {""}
+    return (*kept, *present)
 
 
 def _present_specs(view: View) -> Iterator[tuple[str, TaskSpec]]:

@@ -1,6 +1,8 @@
 """List the additions of release 0.4, topic by topic."""
 
+from meshswarm.model.image import Image, Manifest, ProjectPath
 from meshswarm.model.stack import Owner
+from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.volumes import BindPaths
@@ -9,3 +11,13 @@ from meshswarm.store.view import Table
 NEWS = News()
 NEWS |= News(classes=frozenset({BindPaths}))
 NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))
+
+NEWS |= News(
+    classes=frozenset({ProjectPath}),
+    attributes={
+        Mount: frozenset({"project_path", "content"}),
+        Manifest: frozenset({"files"}),
+        Image: frozenset({"is_discarded"}),
+    },
+    members={MountKind: frozenset({"PROJECT"})},
+)

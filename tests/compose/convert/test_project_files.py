@@ -10,7 +10,7 @@ from meshswarm.compose.load import load_project
 from meshswarm.compose.project import Asked, find
 from meshswarm.errors import Invalid
 from meshswarm.model.file import FileForm, FileKind, FileUse
-from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume import UNSENT, Mount, MountKind
 
 NGINX = {"nginx.conf": b"events {}", "html/index.html": b"<h1>", "html/img/a.svg": b"<svg/>"}
 
@@ -118,15 +118,32 @@ def test_absolute_paths_are_the_hosts_own():
     assert () == loaded.files
 
 
-def test_what_cannot_travel_is_refused_with_the_way_out():
-    way_out = "an image or a volume, or write the absolute path"
-    large = {"big": b"x" * (MAX_FILE_BYTES + 1)}
-    assert "`big` is a file that has more than 1 MiB" in fault("./big:/big:ro", large)
-    assert way_out in fault("./big:/big:ro", large)
-    many = {f"d/{n}": b"x" * MAX_FILE_BYTES for n in range(17)}
-    assert "more than 16 MiB in all" in fault("./d:/d:ro", many)
-    crowd = (Entry(kind=EntryKind.FOLDER),) * (MAX_ENTRIES + 1)
-    assert way_out in fault("./d:/d:ro", look=lambda *_: crowd)
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"d/big": b"x" * (MAX_FILE_BYTES + 1)},
+        {f"d/{n}": b"x" * MAX_FILE_BYTES for n in range(17)},
+        {f"d/{n}": b"" for n in range(MAX_ENTRIES)},
+    ],
+    ids=["file", "sum", "number"],
+)
+@pytest.mark.parametrize(("mode", "kind"), [("ro", MountKind.PROJECT), ("rw", MountKind.VOLUME)])
+def test_what_is_too_large_for_configs_is_left_to_the_deploy(files, mode, kind):
+    loaded = deployed([f"./d:/d:{mode}"], files)
+    (mount,) = loaded.spec.services[0].task.mounts
+    assert (kind, "d", UNSENT) == (mount.kind, mount.project_path, mount.content)
+    assert () == loaded.files
+
+
+def test_an_empty_folder_keeps_owner_and_mode_and_gets_nothing_from_the_image():
+    empty = (Entry(kind=EntryKind.FOLDER, mode=0o777, owner=(2000, 2001)),)
+    loaded = deployed(["./data:/data"], look=lambda *_: empty)
+    assert loaded.spec.services[0].task.mounts[0].no_copy
+    with tarfile.open(fileobj=io.BytesIO(loaded.files[0].data)) as archive:
+        assert [(0o777, 2000, 2001)] == [(one.mode, one.uid, one.gid) for one in archive]
+
+
+def test_a_pipe_is_refused():
     pipe = (Entry(kind=EntryKind.OTHER),)
     assert "neither file nor folder" in fault("./d:/d:ro", look=lambda *_: pipe)
 
@@ -175,13 +192,10 @@ def test_a_service_that_reads_what_another_writes_has_the_same_volume():
     written, read = ({one.target: one for one in s.task.mounts} for s in loaded.spec.services)
     assert (written["/out"].source, True) == (read["/srv"].source, read["/srv"].read_only)
     assert (written["/new"].source, True) == (read["/new"].source, read["/new"].read_only)
-    assert {"/srv": FileForm.SEED, "/img": FileForm.FOLDER} == {
+    assert (written["/out"].source, "img") == (read["/img"].source, read["/img"].subpath)
+    assert {"/srv": FileForm.SEED, "/img": FileForm.SEED} == {
         use.target: use.form for use in loaded.spec.services[1].task.files
     }
-    reported = [
-        one for one in loaded.warnings if "the folder is in `html`, which a service may" in one
-    ]
-    assert ["compose.yml:11"] == [one.partition(": ")[0] for one in reported]
 
 
 def test_a_missing_folder_becomes_an_empty_volume():

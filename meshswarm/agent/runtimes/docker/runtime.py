@@ -124,7 +124,7 @@ class DockerRuntime:
         self.pinned = PinnedImages(self._engine, self._change, self._images, self.board)
         self.registries = self._images.registries
         self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name)
-        self._seeds = Seeds(self._engine, self._changes)
+        self.seeds = Seeds(self._engine, self._changes, self.board, cluster_id, node_id)
         self._pre_start = PreStart(
             self._engine,
             self._changes,
@@ -139,6 +139,7 @@ class DockerRuntime:
                 "containers of `pre_start`": self._pre_start.sweep,
                 "networks": self._networks.sweep,
                 "volumes": self._volumes.sweep,
+                "files of projects": self.seeds.sweep,
                 "permits": self._permits.sweep,
             }
         )
@@ -249,9 +250,13 @@ class DockerRuntime:
     async def _create_with_volumes(self, assignment: Assignment, image_id: str = "") -> Held:
         """Create the task's container with all its volumes, and return its state."""
         declared = await self._images.volumes(image_id or str(assignment.spec.image))
-        async with self._volumes.promised(assignment, declared) as (named, warnings):
-            await self._seeds.sow(named, self._files.files(self.kind, assignment.task.id))
-            return descriptions.warned(await self._create_container(named), warnings)
+        limits.check_powers(assignment.spec, self._forbidden)  # before any volume is filled
+        files = self._files.files(self.kind, assignment.task.id)
+        async with (
+            self._volumes.promised(assignment, declared) as (named, warnings),
+            self.seeds.sown(named, files) as sown,
+        ):
+            return descriptions.warned(await self._create_container(sown), warnings)
 
     async def _create_container(self, assignment: Assignment) -> Held:
         """Create the task's container, unless it exists, and return its state."""

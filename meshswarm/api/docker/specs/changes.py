@@ -121,6 +121,7 @@ def update(
     if _full_name(after.task.image) == _full_name(before.task.image):
         after = evolve(after, task=evolve(after.task, image=before.task.image))
     spec = evolve(merged(before, after, present), stack=present.stack)
+    spec = _with_project_mounts(spec, before, present)
     _refuse(_beyond_runtime(present, spec))
     _check_schedule(spec)
     if labels_of(present) is None:
@@ -135,6 +136,17 @@ def update(
         restarts=is_forced or spec.mode.is_job,  # Swarm runs a job again at each update
     )
     return command, found.warnings
+
+
+def _with_project_mounts(
+    spec: ServiceSpec, shown: ServiceSpec, present: ServiceSpec
+) -> ServiceSpec:
+    """Keep the unchanged mounts of a project's paths, of which Docker's clients see only a part."""
+    whole = {one.target: one for one in present.task.mounts if one.project_path}
+    mounts = (
+        whole.get(one.target, one) if one in shown.task.mounts else one for one in spec.task.mounts
+    )
+    return evolve(spec, task=evolve(spec.task, mounts=tuple(mounts)))
 
 
 def _full_name(image: str | None) -> tuple[str, str]:

@@ -167,6 +167,8 @@ def _privileges(task: TaskSpec) -> Json:
 
 def _mount(mount: Mount) -> Json:
     is_bind = mount.kind is MountKind.BIND
+    if mount.kind is MountKind.PROJECT:  # Docker's clients know no such type
+        return _given(Type="volume", Target=mount.target, ReadOnly=True)
     flags = {key: mount.recursive == word for key, word in names.RECURSIVE.items()}
     creates = is_bind and mount.create_host_path
     return _given(

@@ -47,6 +47,11 @@ class Download:
         self.received_bytes = 0
         self._unreachable: set[str] = set()
 
+    @property
+    def title(self) -> str:
+        """Return the name of the image or the project's path for messages."""
+        return f"{'the copy of' if self.image.manifest.files else 'image'} {self.image.title}"
+
     async def get(self, blob: Blob) -> None:
         """Return once the cache has the blob. Raises `NotFound` if no source sends it."""
         async with self._cache.writing(blob) as part:
@@ -69,9 +74,10 @@ class Download:
     def _lost(self, problems: dict[str, str]) -> NotFound:
         why = "; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())[:3])
         advice = ": push it again" if self.location.image else ""
+        if self.image.manifest.files is not None:
+            advice = ": deploy the project again"
         return NotFound(
-            f"image {self.image.title} is on no node that answers{advice} "
-            f"({why or 'no other node is up'})"
+            f"{self.title} is on no node that answers{advice} ({why or 'no other node is up'})"
         )
 
     async def _round(self, part: PartialBlob, problems: dict[str, str], *, is_first: bool) -> bool:

@@ -67,9 +67,11 @@ class Transfer:
                     await self._store.publish(self.download.image, image_id)
                     self.image_id = image_id
                     self.settled.set()
-                if self.download.location.is_keeper or self.download.has_client:
+                is_wanted = self.download.has_client or image.manifest.files is not None
+                if self.download.location.is_keeper or is_wanted:
                     await self._keep()
-            self.failure, self._step = None, "has" if loads else "keeps the layers of"
+            is_whole = loads or image.manifest.files is not None
+            self.failure, self._step = None, "has" if is_whole else "keeps the layers of"
         except (MeshswarmError, OSError) as error:
             self.failure = disk_error(error, self._node) if isinstance(error, OSError) else error
             log.warning("cannot get image=%s: %s", image.title, self.failure.message)
@@ -126,7 +128,7 @@ class Transfer:
     async def _get(self, blobs: Sequence[Blob], *, engine_bytes: int) -> None:
         missing = await self._cache.disk.run(self._cache.files.missing_bytes, blobs)
         if missing or engine_bytes:
-            what = f"image {self.download.image.title}"
+            what = self.download.title
             await self._space.require(what, engine_bytes=engine_bytes, data_bytes=missing)
         self._step, self._total_bytes = "gets", sum(blob.size for blob in blobs)
         self._earlier_bytes = self._total_bytes - missing - self.download.received_bytes

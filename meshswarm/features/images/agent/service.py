@@ -9,6 +9,7 @@ from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.runtimes.docker.images.image_engine import EngineImage, ImageEngine
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.features.images.agent.archives import Archives
 from meshswarm.features.images.agent.blob_cache import BlobCache
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.engine_store import EngineStore
@@ -32,7 +33,7 @@ MAX_OFFERS = 256
 
 
 class ImageService:
-    """Everything that an agent does for images. `supply` serves its tasks."""
+    """Everything that an agent does for images. `supply` and `archives` serve its tasks."""
 
     def __init__(
         self,
@@ -50,6 +51,7 @@ class ImageService:
         self.upkeep = Upkeep(self._cache, self._store, cluster, self._transfers, cache_bytes)
         own = f"linux/{platform.machine()}"
         self.supply = Supply(self._store, cluster, self._transfers, self._node, own)
+        self.archives = Archives(self._cache, cluster, self._transfers, space, self._node)
         self._offers: dict[str, Manifest] = {}
         self._offering = asyncio.Lock()
 
@@ -85,7 +87,7 @@ class ImageService:
             raise Conflict(transfer.failure.message, hint=transfer.failure.hint)
         part, offset = uploads.wanted(download.image.manifest) or (None, 0)
         progress = Progress(
-            text=transfer.text("the image"),
+            text=transfer.text("a copy" if download.image.manifest.files else "the image"),
             is_done=is_over,
             received_bytes=download.received_bytes,
             wanted=part.blob if part else None,

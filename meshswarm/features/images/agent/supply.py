@@ -10,7 +10,7 @@ from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.download import SILENCE_S
 from meshswarm.features.images.agent.engine_store import EngineStore
-from meshswarm.features.images.agent.image_transfer import disk_error
+from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
 from meshswarm.features.images.agent.image_transfers import Transfers
 from meshswarm.formats import codec
 from meshswarm.model.image import Image, ImageName, Manifest, platform_of, repository_of
@@ -22,6 +22,18 @@ REPORT_S = 2.0
 """The time between two reports of a task's progress. Each one is an entry of the cluster's log."""
 
 Report = Callable[[str], None]
+
+
+async def follow(transfer: Transfer, name: str, report: Report) -> None:
+    """Report the progress of a transfer until it is settled."""
+    pause_s = REPORT_S / 4
+    while True:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause_s):
+                await transfer.settled.wait()
+            return
+        report(transfer.text(name))
+        pause_s = REPORT_S
 
 
 class Supply:
@@ -89,14 +101,8 @@ class Supply:
     async def _get(
         self, image: Image, location: Location, spec: TaskSpec, report: Report
     ) -> tuple[str, str]:
-        transfer, pause_s = self._transfers.start(image, location, loads=True), REPORT_S / 4
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await transfer.settled.wait()
-                break
-            report(transfer.text(str(spec.image)))
-            pause_s = REPORT_S
+        transfer = self._transfers.start(image, location, loads=True)
+        await follow(transfer, str(spec.image), report)
         if not transfer.image_id and transfer.failure is not None:
             raise transfer.failure
         await self._store.publish(image, transfer.image_id)  # the transfer may precede the name

@@ -402,7 +402,7 @@ def mount_of(mount: Mount) -> dict[str, Any]:
         case MountKind.BIND:
             options = {"Propagation": mount.propagation} | _RECURSIVE[mount.recursive]
             made |= {"Source": mount.source, "BindOptions": options}
-        case MountKind.VOLUME:
+        case MountKind.VOLUME | MountKind.PROJECT:
             driver = {"Name": mount.driver or "local", "Options": dict(mount.driver_options)}
             options = {"NoCopy": mount.no_copy}
             if mount.subpath:

@@ -40,8 +40,8 @@ IMAGE_PLATFORM_SINCE = "1.49"
 EVENTS = ["create", "start", "die", "oom", "destroy", "health_status", "pause", "unpause"]
 """The container events to follow, without `exec_*`: each health check causes three of them."""
 
-GO_DIRECTORY = 1 << 31
-"""The mode bit that marks a directory in Go, the engine's language."""
+GO_DIRECTORY, GO_LINK = 1 << 31, 1 << 27
+"""The mode bits that mark a directory and a symbolic link in Go, the engine's language."""
 
 Json = dict[str, Any]
 Frames: TypeAlias = "CancellableStream[tuple[int, bytes]]"
@@ -224,15 +224,19 @@ class Engine(EngineConnection):
 
     def stat(self, container: str, path: str) -> Iterator[bytes]:
         """Yield the type of `path`: `directory`, `file`, or nothing if it does not exist."""
+        if (mode := self.mode_of(container, path)) is not None:
+            yield b"directory" if mode & GO_DIRECTORY else b"file"
+
+    def mode_of(self, container: str, path: str) -> int | None:
+        """Return Go's mode bits of `path`, without following a link at its end; None if missing."""
         with self._changes(Reason.NONE) as client:
             url = f"{client.base_url}/v{client.api_version}/containers/{container}/archive"
             response = client.head(url, params={"path": path})
             if response.status_code == 404:
-                return
+                return None
             if response.status_code >= 400:
                 raise failure_of(f"{path}: {response.reason}", Reason.NONE)
-            status = decode_json_header(response.headers["X-Docker-Container-Path-Stat"])
-            yield b"directory" if status["mode"] & GO_DIRECTORY else b"file"
+            return int(decode_json_header(response.headers["X-Docker-Container-Path-Stat"])["mode"])
 
     def read_files(self, container: str, path: str, piece_bytes: int) -> Iterator[bytes]:
         """Yield a tar archive of the file or directory at `path`."""
@@ -349,6 +353,11 @@ class Engine(EngineConnection):
                 {"dangling": ["true"]} if is_idle else {}
             )
             return client.volumes(filters=filters)["Volumes"] or []
+
+    def add_volume(self, name: str) -> None:
+        """Create a plain volume, unless it exists."""
+        with self._changes(Reason.MOUNT_FAILED) as client:
+            client.create_volume(name)
 
     def drop_volume(self, name: str) -> None:
         """Remove a volume, unless a container has it."""

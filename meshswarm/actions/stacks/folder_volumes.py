@@ -1,0 +1,183 @@
+"""Fit the mounts of a project's folders to the data that the cluster has, and say where it lies.
+
+Pure.
+"""
+
+from collections.abc import Collection, Container, Iterable, Iterator
+
+from attrs import evolve
+
+from meshswarm.compose.convert.project_files import Writable, name_of
+from meshswarm.compose.convert.shared_folders import (
+    kept_apart,
+    replaced,
+    with_services,
+    with_shared_folders,
+)
+from meshswarm.compose.load import Loaded
+from meshswarm.formats.wording import listed
+from meshswarm.model.image import ProjectPath
+from meshswarm.model.node import NodeRole
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import UNSENT, Mount, MountKind
+from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.volumes import places_of
+from meshswarm.store.versions import WITH_FOLDERS, Behind, behind
+from meshswarm.store.view import View
+
+
+def with_kept_folders(view: View, loaded: Loaded) -> StackSpec:
+    """Return the stack with its folders in the volumes, and with the content, that they have.
+
+    A large folder that no task has started on keeps `UNSENT`, unless it was sent before.
+    """
+    name, holders = loaded.spec.name, holders_of(view)
+    sent = {
+        (mount.kind, mount.project_path): mount.content
+        for spec in _present(view, name)
+        for mount in spec.task.mounts
+        if mount.content
+    }
+
+    def with_content(mount: Mount) -> Mount:
+        content = sent.get((mount.kind, mount.project_path))
+        if mount.content != UNSENT or (content is None and mount.source not in holders):
+            return mount
+        path = mount.project_path if content or mount.subpath else ""
+        return evolve(mount, content=content or "", project_path=path)
+
+    def kept(spec: ServiceSpec) -> ServiceSpec:
+        if (present := view.service_named(spec.name)) is not None:
+            spec = with_kept_data(spec, present.spec, _kept_paths(loaded, spec), holders)
+        mounts = tuple(map(with_content, spec.task.mounts))
+        return evolve(spec, task=evolve(spec.task, mounts=mounts))
+
+    return with_services(
+        with_shared_folders(loaded.spec, loaded.folders, _known(view, loaded)), kept
+    )
+
+
+def with_kept_data(
+    spec: ServiceSpec,
+    present: ServiceSpec,
+    writable: Iterable[Writable],
+    filled: Container[str | None] = (),
+) -> ServiceSpec:
+    """Return the new spec, but with the present mounts of all paths that services may write.
+
+    A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
+    the project does not change the service, except a large one for a volume that is not `filled`.
+    """
+    for one in writable:
+        if one.service != spec.name:
+            continue
+        target, had = one.mount.target, present.task
+        now = [mount for mount in spec.task.mounts if mount.target == target]
+        kept = [mount for mount in had.mounts if mount.target == target]
+        is_same_volume = bool(now) and _volumes(now) == _volumes(kept)
+        is_due = any(mount.content and mount.source not in filled for mount in now)
+        if kept == [one.mount] or (is_same_volume and not is_due):
+            files = (use for use in had.files if use.target == target)
+            spec = replaced(spec, target, one.targets, kept, files)
+    return spec
+
+
+def _volumes(mounts: Iterable[Mount]) -> list[tuple[str | None, str, bool]]:
+    return [(mount.source, mount.subpath, mount.read_only) for mount in mounts]
+
+
+def _kept_paths(loaded: Loaded, spec: ServiceSpec) -> Iterator[Writable]:
+    """Yield the paths that services may write, and the parts of them that this one only reads."""
+    yield from loaded.writable
+    parts = {mount.target for mount in spec.task.mounts if mount.is_part_of_folder}
+    for use in loaded.folders:
+        if use.mount.target in parts and not use.is_written:
+            yield Writable(service=use.service, mount=use.mount, targets=use.targets)
+
+
+def holders_of(view: View) -> dict[str | None, set[str]]:
+    """Return the names of the nodes on which tasks have used each volume."""
+    found: dict[str | None, set[str]] = {}
+    for row in view.held_volumes.values():
+        for volume, node_id in places_of(row).items():
+            found.setdefault(volume, set()).add(node_name(view, node_id) or node_id)
+    return found
+
+
+def nodes_running_on(view: View, stack: str, volume: str) -> set[str]:
+    """Return the nodes on which the stack's tasks have started with the volume, recorded or not."""
+    return {
+        node_name(view, task.node_id) or task.node_id
+        for service in view.services_of(stack)
+        for task in view.tasks_of(service.id)
+        if task.node_id and task.status.started_at_ms is not None
+        if any(mount.source == volume for mount in view.spec_of(task).task.mounts)
+    }
+
+
+def late_manager(view: View) -> Behind | None:
+    """Return a manager whose release knows neither large files nor parts of folders."""
+    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
+    return behind(view, managers, WITH_FOLDERS)
+
+
+def _present(view: View, stack: str) -> list[ServiceSpec]:
+    specs = (
+        *(one.spec for one in view.services.values()),
+        *(one.spec.service for one in view.jobs.values()),
+    )
+    return [one for one in specs if one.stack == stack]
+
+
+def _known(view: View, loaded: Loaded) -> set[str]:
+    """Return the names of the volumes and configs that folders must stay in."""
+    tasks = [one.task for one in _present(view, loaded.spec.name)]
+    known = {*holders_of(view), *(one.source for task in tasks for one in task.mounts)}
+    known |= {use.source for task in tasks for use in task.files}
+    if late_manager(view):
+        known |= {name_of(loaded.spec.name, use.path) for use in loaded.folders}
+    return {name for name in known if name}
+
+
+def folder_volumes(loaded: Loaded, stack: StackSpec) -> dict[str, ProjectPath]:
+    """Return the volumes that the stack has in place of folders, each with its folder."""
+    mounted = {mount.source for mount in mounts_in(stack) if mount.kind is MountKind.VOLUME}
+    paths = {name_of(stack.name, use.path): use.path for use in loaded.folders if use.is_written}
+    return {
+        volume: ProjectPath(stack=stack.name, path=path)
+        for volume, path in paths.items()
+        if volume in mounted
+    }
+
+
+def new_volumes(view: View, loaded: Loaded, stack: StackSpec) -> dict[str, ProjectPath]:
+    """Return those of the `folder_volumes` that no task has used."""
+    holders = holders_of(view)
+    return {name: one for name, one in folder_volumes(loaded, stack).items() if name not in holders}
+
+
+def mounts_in(stack: StackSpec) -> list[Mount]:
+    """Return the mounts of all services and jobs."""
+    specs = (*stack.services, *(job.service for job in stack.jobs))
+    return [mount for spec in specs for mount in spec.task.mounts]
+
+
+def whereabouts(volume: str, folder: ProjectPath, nodes: Collection[str]) -> str:
+    """Return the sentence that says where a folder's data lies; without `nodes`, will lie."""
+    where = f"lies in the volume {volume} on {listed(sorted(nodes))}"
+    if not nodes:
+        where = f"will lie in the volume {volume}, on the node that runs its service"
+    return f"the data of {folder} {where}; the folder on this host stays as it is"
+
+
+def warnings_of_parts(view: View, loaded: Loaded) -> Iterator[str]:
+    """Yield a sentence for each folder that does not share the files of the folder around it."""
+    why = "it was deployed by itself before"
+    if late := late_manager(view):
+        why = f"{late.name} still runs meshswarm {late.version}"
+    for path, outer in kept_apart(loaded.spec.name, loaded.folders, _known(view, loaded)).items():
+        yield (
+            f"`{path}` is kept apart from `{outer}`, since {why}: changes in one do not reach the "
+            f"other. To share them, mount `{outer}` in both places"
+        )
