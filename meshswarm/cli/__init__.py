@@ -4,8 +4,11 @@
 and its JSON keys are never renamed or removed. Every wait has a deadline and ends with a reason.
 `main` alone prints errors and turns them into exit codes.
 
-Reading order: `main`, `options`, `connection` (which cluster), `rows` (pure: makes rows from a
-view), `output`, `wait_state` (pure: what a rollout still lacks), then one module for each group of
-commands. Deliberately absent: decisions about the cluster (`control`) and reading Compose files
-(`compose`). Heavy modules are imported inside commands, so that `--help` and completion stay fast.
+Reading order: `main`, `lazy`, `terminal.options`, `contexts.connection` (which cluster),
+`terminal.rows` (pure: makes rows from a view), `terminal.output`, `terminal.progress` (prints the
+events of actions), then one folder for each group of commands. Deliberately absent: the rules and
+steps of a change (`actions`), and reading Compose files (`compose`).
+
+Imports stand at the top of a module. An import is inside a function only where it is heavy, and
+`main`, `ps` or the other commands of the module can do without it.
 """

@@ -66,6 +66,9 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
             super().__init__(**options)
             self.commands = cast("MutableMapping[str, Any]", commands)
 
+        def list_commands(self, ctx: Any) -> list[str]:
+            return list(self.commands)  # the inherited method would import the commands
+
         def get_command(self, ctx: Any, cmd_name: str) -> Any:
             if ctx.resilient_parsing:  # the shell asks for completions
                 return outlined().get_command(ctx, cmd_name)

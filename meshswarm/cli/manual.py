@@ -3,11 +3,13 @@
 import re
 import sys
 from collections.abc import Mapping
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+import meshswarm
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.cli.terminal.output import is_terminal, terminal_width
 from meshswarm.cli.terminal.plain_streams import unfiltered
@@ -54,8 +56,6 @@ def help_(
 
 def read_pages() -> dict[str, str]:
     """Return the text of each page by topic, in alphabetical order."""
-    import meshswarm
-
     folder = Path(meshswarm.__file__).parent / "docs"
     return {page.stem: page.read_text(encoding="utf-8") for page in sorted(folder.glob("*.md"))}
 
@@ -67,8 +67,6 @@ def summary(text: str) -> str:
 
 
 def _no_such_topic(topic: str, pages: Mapping[str, str], *, is_command: bool) -> NotFound:
-    from difflib import get_close_matches  # needed only for errors
-
     near = [f"meshswarm help {name}" for name in get_close_matches(topic.lower(), pages, n=1)]
     if is_command:
         near.append(f"meshswarm {topic.lower()} --help")

@@ -31,6 +31,7 @@ def completions(root, client, words, incomplete):
     return [(one.value, one.help) for one in found]
 
 
+@pytest.mark.slow
 def test_all_commands_options_and_values_are_completed_as_by_the_real_commands():
     client = FakeClient(with_stack(cluster_of("n1"), stack("shop", web=1)))
     root = get_command(app)
@@ -46,14 +47,17 @@ def test_all_commands_options_and_values_are_completed_as_by_the_real_commands()
             assert completions(real, client, *line) == completions(root, client, *line), line
 
 
-def test_completion_imports_no_command():
+@pytest.mark.parametrize(
+    ("typed", "meant"), [("serv", "service"), ("service update --env-a", "--env-add")]
+)
+def test_completion_imports_no_command(typed, meant):
     program = (
         "import atexit, sys; from meshswarm.cli.main import main;"
         "atexit.register(lambda: print('asyncio' in sys.modules)); main([])"
     )
-    shell = {"COMP_WORDS": "meshswarm service update --env-a", "COMP_CWORD": "3"}
+    shell = {"COMP_WORDS": f"meshswarm {typed}", "COMP_CWORD": str(len(typed.split()))}
     variables = os.environ | shell | {"_MESHSWARM_COMPLETE": "complete_bash"}
     done = subprocess.run(
         [sys.executable, "-c", program], env=variables, capture_output=True, text=True, check=True
     )
-    assert ["--env-add", "False"] == done.stdout.split()
+    assert [meant, "False"] == done.stdout.split()

@@ -1,17 +1,25 @@
 """`meshswarm alert add|ls|rm|test|status`: send messages about trouble, and show what fires."""
 
 import sys
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.alerts import rows
+from meshswarm.cli.alerts.receivers import add_receiver, check_receiver, target_of
+from meshswarm.cli.alerts.rows import receivers
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.store.view import View
+from meshswarm.cli.terminal.output import Listing, show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.features.alerts.decide.firing import TABLES
+from meshswarm.model.alert import ReceiverKind
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
+from meshswarm.store.topics.alerts import RemoveReceiver
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -50,13 +58,6 @@ def add(
 
     Example: `meshswarm alert add chat --webhook https://chat.example.com/hooks/KEY`
     """
-    from meshswarm.cli.alerts.receivers import add_receiver, target_of
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.model.alert import ReceiverKind
-    from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
-
     if (webhook is None) == (command is None):
         raise typer.BadParameter("give either --webhook or --command")
     if webhook == "-":
@@ -80,11 +81,8 @@ def ls(
 
     Example: `meshswarm alert ls`
     """
-    from meshswarm.cli.alerts.rows import receivers
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: Client, view: View) -> Listing:
         if not view.alert_receivers and not stale:
             await client.read(Table.ALERT_RECEIVERS)  # by itself, a hidden table is refused
         return receivers(view, now_ms())
@@ -99,11 +97,6 @@ def rm(ctx: typer.Context, name: Name, output: Output = None) -> None:
 
     Example: `meshswarm alert rm chat`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.topics.alerts import RemoveReceiver
-
     options, command = options_of(ctx, output), RemoveReceiver(name=name)
     show(options, effects(ask(options, lambda client: client.propose(command)).effects))
 
@@ -116,11 +109,6 @@ def check(ctx: typer.Context, name: Name, output: Output = None) -> None:
 
     Example: `meshswarm alert test chat`
     """
-    from meshswarm.cli.alerts.receivers import check_receiver
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-
     options = options_of(ctx, output)
     ask(options, lambda client: check_receiver(client, name))
     show(options, effects([(name, "delivered")]))
@@ -140,12 +128,8 @@ def status(
 
     Example: `meshswarm alert status`
     """
-    from meshswarm.cli.alerts import rows
-    from meshswarm.features.alerts.decide.firing import TABLES
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return rows.status(view, max(now_ms(), view.clock_ms))
 
     tables = (*TABLES, Table.NOTIFICATIONS)

@@ -1,16 +1,30 @@
 """`meshswarm service autoscale`: show or change how a service follows its load."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
+from attrs import evolve
 
+from meshswarm.cli.autoscale import status
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.arguments import Service
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.model.autoscale import Autoscale
+from meshswarm.cli.terminal.output import show, show_document
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.compose.attributes.parse_text import duration
+from meshswarm.compose.diagnostics import Unfit
+from meshswarm.entry.services import goes_to_zero
+from meshswarm.entry.traffic import unmeasured
+from meshswarm.errors import Invalid, NotFound
+from meshswarm.model.autoscale import MAX_SCALED, Autoscale, Metric, Target
+from meshswarm.model.entry import ENTRY
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.commands import PutService
+from meshswarm.store.handlers.autoscale import scaling_of
+from meshswarm.store.view import Table
 
 NONE = "none"
 """The value that removes a target."""
@@ -55,8 +69,6 @@ def autoscale(
 
     Example: `meshswarm service autoscale shop_web --min 2 --max 10 --cpu 70%`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.compose.attributes.parse_text import duration
     from meshswarm.compose.convert.autoscale import amount, checked_time, percent
 
     def seconds(text: str) -> float:
@@ -87,8 +99,6 @@ def autoscale(
 def _read(
     name: str, text: str | None, parse: Callable[[str], float], *, may_remove: bool = True
 ) -> dict[str, float | None]:
-    from meshswarm.compose.diagnostics import Unfit
-
     if text is None:
         return {}
     try:
@@ -98,13 +108,9 @@ def _read(
 
 
 def _changed(
-    present: "Autoscale | None", fields: Mapping[str, Any], targets: Mapping[str, float | None]
-) -> "Autoscale":
+    present: Autoscale | None, fields: Mapping[str, Any], targets: Mapping[str, float | None]
+) -> Autoscale:
     """Return the setting with these changes, or raise `Invalid`."""
-    from attrs import evolve
-
-    from meshswarm.errors import Invalid
-    from meshswarm.model.autoscale import MAX_SCALED, Autoscale, Metric, Target
 
     if present is None and "max" not in fields:
         raise Invalid("autoscaling needs a largest number of replicas", hint="add --max N")
@@ -127,23 +133,13 @@ def _changed(
 
 
 async def _change(
-    client: "Client",
+    client: Client,
     options: Options,
     name: str,
     fields: Mapping[str, Any],
     targets: Mapping[str, float | None],
 ) -> None:
     """Change the setting; without any change, remove it."""
-    from attrs import evolve
-
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.entry.services import goes_to_zero
-    from meshswarm.entry.traffic import unmeasured
-    from meshswarm.model.entry import ENTRY
-    from meshswarm.store.commands import PutService
-    from meshswarm.store.view import Table
 
     view = await client.read(Table.SERVICES)
     service = view.find_service(name)
@@ -161,14 +157,7 @@ async def _change(
         say(f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`")
 
 
-async def _show(client: "Client", options: Options, name: str) -> None:
-    from meshswarm.cli.autoscale import status
-    from meshswarm.cli.terminal.output import show, show_document
-    from meshswarm.errors import NotFound
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.handlers.autoscale import scaling_of
-    from meshswarm.store.view import Table
-
+async def _show(client: Client, options: Options, name: str) -> None:
     view = await client.read(Table.SERVICES, Table.SCALINGS)
     service = view.find_service(name)
     setting, steps = service.spec.autoscale, scaling_of(view, service).steps

@@ -1,19 +1,32 @@
 """`meshswarm cluster backup`: write the state of the cluster to a file, or check such a file."""
 
+import sys
+from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile, secret_of
+from meshswarm.cli.cluster.status_tables import size
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import show_document
+from meshswarm.cli.terminal.rows import instant
+from meshswarm.cli.terminal.whole_file import check_target, written
+from meshswarm.errors import Corrupt, Denied, Invalid, NotFound
+from meshswarm.formats import codec
+from meshswarm.formats.codec import Undecodable
+from meshswarm.mesh.peers import Lane
+from meshswarm.mesh.requests import whole_of
+from meshswarm.store.view import View
+from meshswarm.store.view_encoding import view_of_slices
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.features.backup.file import BackupReader, Contents
     from meshswarm.features.backup.keys import Keys, Lock
-    from meshswarm.store.view import View
 
 
 def backup(
@@ -38,14 +51,10 @@ def backup(
 
     Example: `meshswarm cluster backup monday.backup`
     """
-    from meshswarm.cli.terminal.whole_file import check_target, written
-
     options = options_of(ctx, output)
     if verify:
         _verify(options, file, passphrase_file, key_file)
         return
-    from meshswarm.cli.cluster.status_tables import size
-    from meshswarm.cli.contexts.connection import ask
     from meshswarm.features.backup.keys import new_keys
 
     check_target(file, force=force)
@@ -62,13 +71,7 @@ async def _received(
 
     Returns contents and size.
     """
-    from contextlib import aclosing
-
-    from meshswarm.errors import Corrupt
     from meshswarm.features.backup.file import BackupWriter, Contents, Ending
-    from meshswarm.formats import codec
-    from meshswarm.mesh.peers import Lane
-    from meshswarm.mesh.requests import whole_of
 
     request = {"public_key": keys.public}
     stream = client.chunks(Lane.BULK, "backup", lambda: request, resume=False)
@@ -88,8 +91,6 @@ async def _received(
 def _verify(
     options: Options, file: Path, passphrase_file: Path | None, key_file: Path | None
 ) -> None:
-    from meshswarm.cli.terminal.output import show_document
-
     with opened(file) as data:
         reader, _, view = read(data, passphrase_file, key_file)
     document = described(reader, view)
@@ -104,9 +105,6 @@ def _verify(
 
 def opened(file: Path) -> BinaryIO:
     """Open a backup for reading; `-` is standard input. Raises `NotFound` or `Denied`."""
-    import sys
-
-    from meshswarm.errors import Denied, NotFound
 
     if file == Path("-"):
         return sys.stdin.buffer
@@ -126,10 +124,7 @@ def read(
     :raises Invalid: if it is not a backup, or damaged.
     :raises Denied: if it has another passphrase or key file.
     """
-    from meshswarm.errors import Corrupt, Invalid
     from meshswarm.features.backup.file import BackupReader
-    from meshswarm.formats.codec import Undecodable
-    from meshswarm.store.view_encoding import view_of_slices
 
     try:
         reader = BackupReader(data, secret_of(passphrase_file, key_file, is_new=False))
@@ -146,10 +141,8 @@ def read(
     return reader, slices, view
 
 
-def described(reader: "BackupReader", view: "View") -> dict[str, object]:
+def described(reader: "BackupReader", view: View) -> dict[str, object]:
     """Return the contents of a backup for programs. Keys are never renamed or removed."""
-    from meshswarm.cli.terminal.rows import instant
-
     contents, ending = reader.contents, reader.ending
     assert ending is not None, "the backup was read to its end"
     return {

@@ -1,11 +1,14 @@
 """`meshswarm cluster restore`: begin a new cluster on this host with the state of a backup."""
 
+import asyncio
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.backup.commands import opened, read
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile
 from meshswarm.cli.nodes.new_node import add_first_tokens, address_of, place_of, write_first
 from meshswarm.cli.nodes.new_node_options import (
@@ -16,14 +19,14 @@ from meshswarm.cli.nodes.new_node_options import (
     NoStart,
     Runtimes,
 )
+from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say
+from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count
+from meshswarm.settings import Settings, load_settings
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from meshswarm.features.backup.file import BackupReader
-    from meshswarm.settings import Settings
 
 
 def restore(
@@ -47,11 +50,6 @@ def restore(
 
     Example: `meshswarm cluster restore monday.backup`
     """
-    import asyncio
-
-    from meshswarm.cli.backup.commands import opened, read
-    from meshswarm.cli.nodes.start_node import start_here
-    from meshswarm.settings import load_settings
 
     with opened(file) as data:
         reader, slices, view = read(data, passphrase_file, key_file)
@@ -71,12 +69,11 @@ def restore(
     start_here(place.config, no_start=no_start)
 
 
-async def _fill(settings: "Settings", reader: "BackupReader", slices: "Sequence[bytes]") -> None:
+async def _fill(settings: Settings, reader: "BackupReader", slices: Sequence[bytes]) -> None:
     """Make the data directory of the first manager.
 
     :raises Conflict: if there is data already.
     """
-    from meshswarm.errors import Conflict
     from meshswarm.features.backup.restoring import restore
     from meshswarm.node import lifecycle as node
     from meshswarm.node import part_settings as node_settings

@@ -1,10 +1,13 @@
 """Get the passphrase or key file of a backup, never from an argument: other users see those."""
 
 import os
+from getpass import getpass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+
+from meshswarm.errors import Denied, Invalid, NotFound
 
 if TYPE_CHECKING:
     from meshswarm.features.backup.keys import Secret
@@ -38,7 +41,6 @@ def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bo
         not fit.
     :raises NotFound: if there is no such file.
     """
-    from meshswarm.errors import Invalid
     from meshswarm.features.backup.keys import KEY_FILE_BYTES_MAX, PASSPHRASE_BYTES_MAX, Secret
 
     if passphrase_file is not None and key_file is not None:
@@ -59,8 +61,6 @@ def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bo
 
 
 def _read(path: Path, most: int) -> bytes:
-    from meshswarm.errors import Denied, NotFound
-
     try:
         with path.open("rb") as file:
             return file.read(most)
@@ -80,9 +80,6 @@ def _has_terminal() -> bool:
 
 
 def _asked(*, is_new: bool) -> bytes:
-    from getpass import getpass
-
-    from meshswarm.errors import Invalid
 
     first = getpass("Passphrase of the backup: ")
     if is_new and getpass("The same passphrase again: ") != first:

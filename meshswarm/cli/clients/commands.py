@@ -1,5 +1,6 @@
 """`meshswarm client`: let people and programs use the cluster, and take that back."""
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -7,20 +8,28 @@ import typer
 from attrs import evolve
 
 from meshswarm.cli.clients import credentials as client_credentials
+from meshswarm.cli.contexts.connection import ask, cluster_used
+from meshswarm.cli.contexts.line import PortableContext, line_of
+from meshswarm.cli.contexts.text import context_text
 from meshswarm.cli.terminal.complete import complete_client, complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.model.access import AccessRole
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.wording import age
+from meshswarm.mesh import keys
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.settings import ClientRow, ClusterSection, ManagerRow
+from meshswarm.store.commands import Group
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from meshswarm.cli.terminal.output import Listing, Row
     from meshswarm.client import Client
-    from meshswarm.model.member import Member
-    from meshswarm.settings import ClusterSection, ManagerRow
-    from meshswarm.store.view import View
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 
@@ -70,9 +79,6 @@ def add(
 
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
-    from meshswarm.cli.contexts.connection import ask, cluster_used
-    from meshswarm.mesh import keys
-
     options = options_of(ctx, None)
     if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
         role = AccessRole.DEPLOY
@@ -84,7 +90,6 @@ def add(
     if pair is None:
         _print_file(cluster, name, managers)
         return
-    from meshswarm.cli.contexts.line import PortableContext, line_of
 
     whole = PortableContext(cluster=cluster, client=name, keys=pair, managers=tuple(managers))
     say(f"Run this where {name} uses the cluster. The line is a secret, and is not shown again:")
@@ -93,8 +98,6 @@ def add(
 
 def _check(name: str, key: str | None) -> None:
     """Raise a usage error if the name or the key is not valid."""
-    from meshswarm.settings import ClientRow
-
     try:
         ClientRow(name=name, public_key=b"0" * 40)
     except ValueError as error:
@@ -110,14 +113,8 @@ def _check(name: str, key: str | None) -> None:
 
 async def _add(
     client: "Client", name: str, public_key: bytes, role: AccessRole, stacks: list[str]
-) -> "list[ManagerRow]":
+) -> list[ManagerRow]:
     """Add the client, and return the present managers."""
-    from meshswarm.errors import Conflict
-    from meshswarm.model.access import Access
-    from meshswarm.settings import ManagerRow
-    from meshswarm.store.topics.members import PutClientKey
-    from meshswarm.store.view import Table
-
     managers = [
         ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
         for one in await client.managers()
@@ -139,10 +136,8 @@ async def _add(
     return managers
 
 
-def _print_file(cluster: "ClusterSection", name: str, managers: "list[ManagerRow]") -> None:
+def _print_file(cluster: ClusterSection, name: str, managers: list[ManagerRow]) -> None:
     """Print the context of a client that has its own key."""
-    from meshswarm.cli.contexts.text import context_text
-
     say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
     print(context_text(cluster, name, "client.key", managers), end="")
 
@@ -162,8 +157,6 @@ def key_(
 
     Example: `meshswarm client key ~/.config/meshswarm/client.key`
     """
-    from meshswarm.mesh import keys
-
     pair = keys.generate()
     keys.save(pair, file)
     say("An admin of the cluster lets you in with: meshswarm client add NAME --key 'PUBLIC_KEY'")
@@ -178,10 +171,6 @@ def ls(
 
     Example: `meshswarm client ls --filter role=admin`
     """
-    from meshswarm.cli.terminal.output import Column, Listing
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
-
     columns = (
         Column("NAME", "name", is_kept=True),
         Column("ROLE", "role", is_kept=True),
@@ -190,7 +179,7 @@ def ls(
         Column("PUBLIC KEY", "public_key", is_wide=True),
     )
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: "Client", view: View) -> Listing:
         now = now_ms()
         rows = [client_row(member, now) for member in present_clients(view).values()]
         return Listing(columns=columns, rows=rows, if_empty="the cluster has no clients")
@@ -198,11 +187,8 @@ def ls(
     show_list(options_of(ctx, output), (Table.MEMBERS,), make, filters=filters, watch=watch)
 
 
-def client_row(member: "Member", now_ms: int) -> "Row":
+def client_row(member: Member, now_ms: int) -> Row:
     """Return a client for programs."""
-    from meshswarm.cli.terminal.rows import instant
-    from meshswarm.formats.wording import age
-
     return {
         "name": member.name,
         "id": member.id,
@@ -231,10 +217,6 @@ def revoke(
 
     Example: `meshswarm client revoke anna`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-
     options = options_of(ctx, output)
     show(options, effects(ask(options, lambda client: _revoke(client, names))))
 
@@ -247,11 +229,6 @@ app.command("logout")(client_credentials.logout)
 
 async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:
     """Remove all of these clients, or none of them."""
-    from meshswarm.errors import NotFound
-    from meshswarm.store.commands import Group
-    from meshswarm.store.topics.members import RemoveMember
-    from meshswarm.store.view import Table
-
     clients = present_clients(await client.read(Table.MEMBERS))
     unknown = [name for name in names if name not in clients]
     if unknown:
@@ -266,10 +243,8 @@ async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:
     return [effect for part in outcome.parts for effect in part.effects]
 
 
-def present_clients(view: "View") -> "dict[str, Member]":
+def present_clients(view: View) -> dict[str, Member]:
     """Return the clients that may use the cluster, by name in alphabetical order."""
-    from meshswarm.model.member import MemberRole
-
     members = sorted(view.members.values(), key=lambda member: member.name)
     return {
         member.name: member
@@ -278,10 +253,8 @@ def present_clients(view: "View") -> "dict[str, Member]":
     }
 
 
-def _refuse_without_admin(clients: "Iterable[Member]") -> None:
+def _refuse_without_admin(clients: Iterable[Member]) -> None:
     """Raise `Conflict` if none of these clients is an admin: nobody could add one any more."""
-    from meshswarm.errors import Conflict
-
     if all(client.access.role is not AccessRole.ADMIN for client in clients):
         raise Conflict(
             "no admin would be left, and nobody could change the cluster any more",

@@ -1,6 +1,7 @@
 """Ask a manager to add or end credentials for HTTP. Secrets are made here, and never sent."""
 
 import secrets
+import ssl
 from collections.abc import Sequence
 
 from meshswarm.client import Client
@@ -39,8 +40,6 @@ async def new_certificate(
     client: Client, member_id: NodeId, name: str, lifetime_ms: int | None
 ) -> tuple[str, dict[str, bytes]]:
     """Return the id of a new certificate of this member, and its files under Docker's names."""
-    import ssl
-
     from meshswarm.cluster.clients.http_authority import new_key, private_pem, public_pem
 
     key = new_key()

@@ -5,17 +5,28 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal import whole_file
 from meshswarm.cli.terminal.complete import complete_client
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cluster.clients.needs import TABLE_NEEDS
+from meshswarm.compose.attributes import parse_text
+from meshswarm.errors import MeshswarmError, NotFound
+from meshswarm.formats.wording import age
+from meshswarm.ids import NodeId
+from meshswarm.model.access import check_role
+from meshswarm.model.credential import Credential
+from meshswarm.model.member import MemberRole
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.handlers.credentials import holder_of
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing, Row
     from meshswarm.client import Client
-    from meshswarm.ids import NodeId
-    from meshswarm.model.credential import Credential
-    from meshswarm.store.view import View
 
 Name = Annotated[
     str,
@@ -43,7 +54,6 @@ def token(ctx: typer.Context, name: Name, expires: Expires = "never") -> None:
     Example: `meshswarm client token prometheus > /etc/prometheus/meshswarm.token`
     """
     from meshswarm.cli.clients.credential_calls import id_of, new_token
-    from meshswarm.cli.contexts.connection import ask
 
     lifetime_ms = _lifetime_ms(expires)
 
@@ -75,9 +85,6 @@ def certificate(
     Example: `meshswarm client certificate anna ~/.docker/shop`
     """
     from meshswarm.cli.clients.credential_calls import new_certificate
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal import whole_file
-    from meshswarm.errors import MeshswarmError
 
     lifetime_ms = _lifetime_ms(expires)
     for file in ("ca.pem", "cert.pem", "key.pem"):
@@ -105,13 +112,6 @@ def credentials(
 
     Example: `meshswarm client credentials --filter client=anna`
     """
-    from meshswarm.cli.terminal.output import Column, Listing
-    from meshswarm.cluster.clients.needs import TABLE_NEEDS
-    from meshswarm.model.access import check_role
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.handlers.credentials import holder_of
-    from meshswarm.store.view import Table
-
     columns = (
         Column("ID", "id", is_kept=True),
         Column("CLIENT", "client", is_kept=True),
@@ -120,7 +120,7 @@ def credentials(
         Column("AGE", "age"),
     )
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: "Client", view: View) -> Listing:
         if (me := view.members.get(client.member_id)) is not None:  # or the table is left out
             check_role(me.name, me.access, TABLE_NEEDS[Table.CREDENTIALS])
         now = now_ms()
@@ -136,11 +136,8 @@ def credentials(
     show_list(options_of(ctx, output), tables, make, filters=filters, watch=watch)
 
 
-def credential_row(credential: "Credential", client: str, now_ms: int) -> "Row":
+def credential_row(credential: Credential, client: str, now_ms: int) -> Row:
     """Return a credential for programs."""
-    from meshswarm.cli.terminal.rows import instant
-    from meshswarm.formats.wording import age
-
     ends_ms = credential.expires_at_ms
     return {
         "id": credential.id,
@@ -173,9 +170,6 @@ def logout(
     Example: `meshswarm client logout anna`
     """
     from meshswarm.cli.clients.credential_calls import end
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
 
     async def ended(client: "Client") -> list[tuple[str, str]]:
         return await end(client, await _member_id(client, name), ids or ())
@@ -186,18 +180,13 @@ def logout(
 
 def _lifetime_ms(expires: str) -> int | None:
     from meshswarm.cli.services.update import spec_edits
-    from meshswarm.compose.attributes import parse_text
 
     if expires == "never":
         return None
     return round(1_000 * spec_edits.parsed(parse_text.duration, expires, "--expires"))
 
 
-async def _member_id(client: "Client", name: str) -> "NodeId":
-    from meshswarm.errors import NotFound
-    from meshswarm.model.member import MemberRole
-    from meshswarm.store.view import Table
-
+async def _member_id(client: "Client", name: str) -> NodeId:
     for one in (await client.read(Table.MEMBERS)).members.values():
         if one.name == name and one.role is MemberRole.CLIENT and not one.is_removed:
             return one.id

@@ -1,21 +1,37 @@
 """`meshswarm cluster`: show managers and log, change the leader, and back up the state."""
 
-from typing import TYPE_CHECKING, Annotated
+from contextlib import aclosing
+from typing import Annotated
 
 import typer
 
+from meshswarm.answers import Elected, LogLine
+from meshswarm.calls.attempts import denied
 from meshswarm.cli.backup.commands import backup
 from meshswarm.cli.backup.restore import restore
 from meshswarm.cli.cluster import join_tokens, lock
+from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.cluster.recover import recover
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.contexts.known_managers import doubt_managers
 from meshswarm.cli.nodes.joining import init
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.answers import Elected, LogLine
-    from meshswarm.client import Client
+from meshswarm.cli.terminal.output import (
+    Column,
+    Listing,
+    show,
+    show_document,
+    show_json_line,
+    terminal_width,
+)
+from meshswarm.cli.terminal.rows import instant
+from meshswarm.cli.terminal.tables import hanging
+from meshswarm.client import Client
+from meshswarm.errors import KeyRefused
+from meshswarm.ids import Index
+from meshswarm.store.view import Table
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -39,13 +55,6 @@ def status(ctx: typer.Context, output: Output = None) -> None:
 
     Example: `meshswarm cluster status -o json`
     """
-    from meshswarm.calls.attempts import denied
-    from meshswarm.cli.cluster import status_tables as cluster_status
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.contexts.known_managers import doubt_managers
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.errors import KeyRefused
-
     options = options_of(ctx, output)
     doubt_managers()
     answers = ask(options, lambda client: client.statuses())
@@ -100,20 +109,13 @@ def log(
 
     Example: `meshswarm cluster log --follow`
     """
-    from meshswarm.cli.contexts.connection import ask
-
     options = options_of(ctx, output)
     ask(options, lambda client: _print_log(client, options, start, tail, follow))
 
 
 async def _print_log(
-    client: "Client", options: Options, start: int | None, tail: int, follow: bool
+    client: Client, options: Options, start: int | None, tail: int, follow: bool
 ) -> None:
-    from contextlib import aclosing
-
-    from meshswarm.cli.terminal.output import show_document, show_json_line, terminal_width
-    from meshswarm.cli.terminal.rows import instant
-    from meshswarm.ids import Index
 
     first = None if start is None else Index(start)
     held: list[dict[str, object]] = []
@@ -138,11 +140,8 @@ async def _print_log(
         show_document(options, held)
 
 
-def _line(line: "LogLine", width: int | None) -> str:
+def _line(line: LogLine, width: int | None) -> str:
     """Return a log entry as one line, or wrapped to a terminal of this width."""
-    from meshswarm.cli.terminal.rows import instant
-    from meshswarm.cli.terminal.tables import hanging
-
     at = instant(line.at_ms or 0) or "-"
     if width is None:
         return f"{line.index:>7} {line.term:>4}  {at:24}  {line.by:12}  {line.words}"
@@ -168,9 +167,6 @@ def elect(
 
     Example: `meshswarm cluster elect n2`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import Column, Listing, show
-
     options = options_of(ctx, output)
     elected = ask(options, lambda client: _elect(client, node))
     row = {"leader": elected.leader, "term": elected.term}
@@ -178,9 +174,7 @@ def elect(
     show(options, Listing(columns=columns, rows=[row], name_key="leader", document=row))
 
 
-async def _elect(client: "Client", node: str | None) -> "Elected":
-    from meshswarm.store.view import Table
-
+async def _elect(client: Client, node: str | None) -> Elected:
     if node is None:
         return await client.elect()
     view = await client.read(Table.NODES)

@@ -1,19 +1,25 @@
 """`meshswarm cluster token`: create, list and revoke the tokens with which hosts join."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.contexts.known_managers import manager_peers
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing, Row
-    from meshswarm.client import Client
-    from meshswarm.cluster.members.join_token import JoinToken
-    from meshswarm.model.member import JoinToken as Stored
-    from meshswarm.store.view import View
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.compose.attributes import parse_text
+from meshswarm.formats.wording import age
+from meshswarm.model.member import JoinToken as Stored
+from meshswarm.model.node import NodeRole
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.topics.members import RevokeJoinToken
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True, help="Manage the tokens with which hosts join.")
 
@@ -49,20 +55,14 @@ def create(
 
     Example: `meshswarm cluster token create --manager --uses 1`
     """
-    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.services.update import spec_edits
-    from meshswarm.compose.attributes import parse_text
-    from meshswarm.model.node import NodeRole
 
     lifetime_s = (
         None if expires == "never" else spec_edits.parsed(parse_text.duration, expires, "--expires")
     )
     role = NodeRole.MANAGER if manager else NodeRole.WORKER
 
-    async def made(client: "Client") -> "JoinToken":
-        from meshswarm.cli.contexts.known_managers import manager_peers
-        from meshswarm.cluster.members.join_token import JoinToken
-
+    async def made(client: Client) -> JoinToken:
         token = JoinToken.new(manager_peers(await client.managers()))
         await client.propose(token.command(role, uses=uses, lifetime_s=lifetime_s))
         return token
@@ -80,10 +80,6 @@ def ls(
 
     Example: `meshswarm cluster token ls --filter role=manager`
     """
-    from meshswarm.cli.terminal.output import Column, Listing
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
-
     columns = (
         Column("TOKEN", "id", is_kept=True),
         Column("ROLE", "role", is_kept=True),
@@ -92,7 +88,7 @@ def ls(
         Column("AGE", "age"),
     )
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: Client, view: View) -> Listing:
         now = now_ms()
         tokens = sorted(view.join_tokens.values(), key=lambda token: token.since_ms)
         rows = [token_row(token, now) for token in tokens if token.is_valid(now)]
@@ -103,10 +99,8 @@ def ls(
     show_list(options, (Table.JOIN_TOKENS,), make, filters=filters, watch=watch)
 
 
-def token_row(token: "Stored", now_ms: int) -> "Row":
+def token_row(token: Stored, now_ms: int) -> Row:
     """Return a token for programs, without its secret."""
-    from meshswarm.formats.wording import age
-
     ends_ms = token.expires_at_ms
     return {
         "id": token.id,
@@ -131,13 +125,8 @@ def revoke(
 
     Example: `meshswarm cluster token revoke ufm5kq2`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.topics.members import RevokeJoinToken
-    from meshswarm.store.view import Table
 
-    async def revoked(client: "Client") -> list[tuple[str, str]]:
+    async def revoked(client: Client) -> list[tuple[str, str]]:
         view = await client.read(Table.JOIN_TOKENS)
         done: list[tuple[str, str]] = []
         for text in tokens:

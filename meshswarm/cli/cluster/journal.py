@@ -5,8 +5,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
+from meshswarm.cli.terminal.output import show_document
+from meshswarm.formats.wording import count
+from meshswarm.reports.plain import plain
 
 if TYPE_CHECKING:
     from meshswarm.cluster.journal.check import Report
@@ -37,7 +41,6 @@ def check(
 
     Example: `meshswarm journal check /var/lib/meshswarm -o json`
     """
-    from meshswarm.cli.terminal.output import show_document
     from meshswarm.cluster.journal.check import inspect
 
     options = options_of(ctx, output)
@@ -60,8 +63,6 @@ def document(report: "Report") -> dict[str, object]:
     The keys are the fields of `Report`, `sound`, `advice`, and `term`, `vote` and `commit_index`
     from the hard state. Unknown values are null.
     """
-    from meshswarm.reports.plain import plain
-
     known = plain(report)
     assert isinstance(known, dict), "an attrs value is a map"
     del known["hard_state"]
@@ -78,9 +79,6 @@ def document(report: "Report") -> dict[str, object]:
 
 def lines(report: "Report") -> list[str]:
     """Return the report for people: the content of the log, its damage, and what to do."""
-    from meshswarm.cli.cluster.status_tables import size
-    from meshswarm.formats.wording import count
-
     hard = report.hard_state
     entries = "none"
     if report.first_index is not None:

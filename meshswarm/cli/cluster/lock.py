@@ -1,16 +1,24 @@
 """`meshswarm cluster lock` and `unlock`: keep restarted managers waiting for a key."""
 
+import asyncio
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.answers import LOCKED, Answer, ManagerStatus
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
+from meshswarm.cli.terminal.pasted_argument import payload_of
+from meshswarm.errors import MeshswarmError, OutcomeUnknown
+from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 from meshswarm.formats.wording import listed
+from meshswarm.mesh.peers import Lane
+from meshswarm.store.topics.locks import UnlockCluster
 
 if TYPE_CHECKING:
-    from meshswarm.answers import Answer, ManagerStatus
     from meshswarm.client import Client
 
 FOLLOW_S = 20.0
@@ -33,18 +41,11 @@ def lock(
 
     Example: `meshswarm cluster lock > unlock.key`
     """
-    import os
-
-    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES
-    from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 
     unlock_key = os.urandom(UNLOCK_KEY_BYTES)
 
     async def work(client: "Client") -> None:
-        from meshswarm.errors import OutcomeUnknown
-        from meshswarm.mesh.peers import Lane
-
         body = {"rotate": rotate}
         try:
             reply = await client.call(Lane.CONTROL, "lock", body, payloads=(unlock_key,))
@@ -77,10 +78,6 @@ def unlock(
 
     Example: `meshswarm cluster unlock < unlock.key`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.pasted_argument import payload_of
-    from meshswarm.formats.pasted_line import UNLOCK_KEY
-
     options = options_of(ctx, None)
     answers = ask(options, lambda client: client.statuses())
     waiting = [answer.name for answer in answers if _is_locked(answer)]
@@ -97,10 +94,6 @@ def unlock(
 async def _unlock(client: "Client", unlock_key: bytes, waiting: list[str]) -> None:
     """Give these managers the key, and wait until they work. Raises the first refusal at the
     end."""
-    from meshswarm.answers import LOCKED
-    from meshswarm.errors import MeshswarmError
-    from meshswarm.mesh.peers import Lane
-
     refusals: list[MeshswarmError] = []
     for link in client.links:
         if link.peer.name in waiting:
@@ -119,8 +112,6 @@ async def _unlock(client: "Client", unlock_key: bytes, waiting: list[str]) -> No
 
 
 async def _unlock_permanently(client: "Client") -> None:
-    from meshswarm.store.topics.locks import UnlockCluster
-
     await client.propose(UnlockCluster())
     late = await _followed(client, lambda status: status.unlock_key is None)
     if late:
@@ -128,14 +119,12 @@ async def _unlock_permanently(client: "Client") -> None:
 
 
 async def _followed(
-    client: "Client", holds: "Callable[[ManagerStatus], bool]", names: list[str] | None = None
+    client: "Client", holds: Callable[[ManagerStatus], bool], names: list[str] | None = None
 ) -> list[str]:
     """Wait until this holds for the status of all managers, or of those with these names.
 
     Returns the names of managers for which it does not hold in time.
     """
-    import asyncio
-
     deadline = asyncio.get_running_loop().time() + FOLLOW_S
     while True:
         answers = await client.statuses()
@@ -152,7 +141,5 @@ async def _followed(
         await asyncio.sleep(LOOK_S)
 
 
-def _is_locked(answer: "Answer") -> bool:
-    from meshswarm.answers import LOCKED
-
+def _is_locked(answer: Answer) -> bool:
     return answer.status is not None and answer.status.raft_state == LOCKED

@@ -1,14 +1,17 @@
 """`meshswarm cluster recover`: go on with one manager after most managers were lost for good."""
 
+import asyncio
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import ThisNode
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import show_document
 from meshswarm.pacing.wall_clock import now_ms
 
 if TYPE_CHECKING:
@@ -32,9 +35,6 @@ def recover(
 
     Example: `meshswarm cluster recover`
     """
-    import asyncio
-
-    from meshswarm.cli.nodes.node_home import settings_file
 
     options = options_of(ctx, output)
     if not asyncio.run(_recover(options, settings_file(config), yes=yes)):
@@ -73,7 +73,6 @@ async def _recover(options: Options, config: Path, *, yes: bool) -> bool:
 
 def _show(options: Options, outlook: "Outlook", *, is_done: bool) -> None:
     from meshswarm.cli.cluster.recovery_report import document, lines
-    from meshswarm.cli.terminal.output import show_document
 
     match options.format:
         case Format.JSON | Format.YAML:

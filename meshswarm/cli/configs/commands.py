@@ -6,8 +6,10 @@ from typing import Annotated
 
 import typer
 
+import meshswarm
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.nodes.add_node import add_node
+from meshswarm.cli.nodes.new_cluster import nodes_on_hosts, write_cluster
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.pair_arguments import split_pair
 
@@ -60,8 +62,6 @@ def init(
     Example: `meshswarm config init --node n1=10.0.0.1:4747 --node n2=10.0.0.2:4747 --node
     n3=10.0.0.3:4747 --out ./cluster`
     """
-    from meshswarm.cli.nodes.new_cluster import nodes_on_hosts, write_cluster
-
     nodes = nodes_on_hosts(out, [_parse_node(text) for text in node], worker or [])
     files = write_cluster(
         nodes, name=cluster, client=out / "client.toml", client_key=out / "client.key", force=force
@@ -109,8 +109,6 @@ def example(
 
 def example_text(name: str) -> str:
     """Return the text of an example file."""
-    import meshswarm
-
     package = Path(meshswarm.__file__).parent
     source = package.parent / "config" / ("demo" if name == Example.STACK.value else "")
     folders = (package / "examples", source)  # of an installed package, and of the source tree

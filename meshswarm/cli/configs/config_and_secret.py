@@ -4,14 +4,20 @@ Both groups share these commands. The name of the group says whether a command i
 secrets.
 """
 
+import base64
+import os
+import sys
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from meshswarm.actions.files import put, row_of
+from meshswarm.actions.files import put, row_of, too_large
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.answers import FileRow
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_file
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import say
@@ -24,17 +30,20 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
 from meshswarm.cli.terminal.pair_arguments import split_pair
+from meshswarm.cli.terminal.rows import effects as listed
+from meshswarm.cli.terminal.rows import instant
+from meshswarm.client import Client
+from meshswarm.compose.convert.files import MAX_BYTES, full_name
+from meshswarm.compose.diagnostics import Unfit
+from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.wording import age
+from meshswarm.ids import Version
+from meshswarm.model.config import Config
+from meshswarm.model.file import FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
-
-if TYPE_CHECKING:
-    from meshswarm.answers import FileRow
-    from meshswarm.cli.terminal.output import Listing, Row
-    from meshswarm.client import Client
-    from meshswarm.model.config import Config
-    from meshswarm.model.file import FileKind, Secret
-
+from meshswarm.store.commands import RemoveConfig, RemoveSecret, UseNewest
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[
@@ -105,14 +114,11 @@ def create(
     output: Output = None,
 ) -> None:
     """See `_CREATE`."""
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.ids import Version
-
     options, kind = options_of(ctx, output), _kind(ctx)
     _check_name(name)
     content, labels = _content(kind, name, file, literal), _labels(label or ())
 
-    async def work(client: "Client") -> None:
+    async def work(client: Client) -> None:
         command = await put(client, kind, name, content, labels, Version(0))
         _show_effects(options, (await client.propose(command)).effects)
 
@@ -129,10 +135,10 @@ def ls(
     """See `_LS`."""
     options, kind = options_of(ctx, output, stale=stale), _kind(ctx)
 
-    async def once(client: "Client") -> "Listing":
+    async def once(client: Client) -> Listing:
         return listing(await client.files(kind), now_ms())
 
-    async def ever(client: "Client") -> "AsyncGenerator[Listing, None]":
+    async def ever(client: Client) -> AsyncGenerator[Listing, None]:
         async with aclosing(client.watch_files(kind)) as newer:
             async for rows in newer:
                 yield listing(rows, now_ms())
@@ -142,12 +148,9 @@ def ls(
 
 def inspect(ctx: typer.Context, name: Known, output: Output = None) -> None:
     """See `_INSPECT`."""
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show_document
-
     options, kind = options_of(ctx, output), _kind(ctx)
 
-    async def work(client: "Client") -> "Row":
+    async def work(client: Client) -> Row:
         rows = [row for row in await client.files(kind) if row.name == name]
         document = dict(_row(rows[0])) if rows else {}
         present = await _present(client, kind, name)
@@ -174,18 +177,14 @@ def update(
     output: Output = None,
 ) -> None:
     """See `_UPDATE`."""
-    from meshswarm.cli.contexts.connection import ask
-
     options, kind = options_of(ctx, output), _kind(ctx)
     added, removed = _labels(label_add or ()), label_rm or ()
     if file is None and literal is None and not added and not removed:
         raise typer.BadParameter("nothing to change: name a file, or labels", param_hint="FILE")
     content = None if file is None and literal is None else _content(kind, name, file, literal)
 
-    async def work(client: "Client") -> None:
-        from meshswarm.actions.waiting.slots import Goal
+    async def work(client: Client) -> None:
         from meshswarm.cli.terminal.progress import wait
-        from meshswarm.store.commands import UseNewest
 
         present = await _present(client, kind, name)
         for key in removed:
@@ -222,14 +221,10 @@ def rm(
     output: Output = None,
 ) -> None:
     """See `_RM`."""
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.model.file import FileKind
-    from meshswarm.store.commands import RemoveConfig, RemoveSecret
-
     options, kind = options_of(ctx, output), _kind(ctx)
     remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
 
-    async def work(client: "Client") -> list[tuple[str, str]]:
+    async def work(client: Client) -> list[tuple[str, str]]:
         return [
             effect for name in names for effect in (await client.propose(remove(name=name))).effects
         ]
@@ -240,9 +235,7 @@ def rm(
 # --- requests to the cluster ----------------------------------------------------------------------
 
 
-async def _present(client: "Client", kind: "FileKind", name: str) -> "Config | Secret":
-    from meshswarm.errors import NotFound
-
+async def _present(client: Client, kind: FileKind, name: str) -> Config | Secret:
     row = await row_of(client, kind, name)
     if row is None:
         raise NotFound(f"there is no {kind.value} {name!r}", hint=f"meshswarm {kind.value} ls")
@@ -252,31 +245,20 @@ async def _present(client: "Client", kind: "FileKind", name: str) -> "Config | S
 # --- input ----------------------------------------------------------------------------------------
 
 
-def _kind(ctx: typer.Context) -> "FileKind":
-    from meshswarm.model.file import FileKind
-
+def _kind(ctx: typer.Context) -> FileKind:
     assert ctx.parent is not None, "the commands are in a group"
     return FileKind(ctx.parent.info_name)
 
 
 def _check_name(name: str) -> None:
-    from meshswarm.compose.convert.files import full_name
-    from meshswarm.compose.diagnostics import Unfit
-
     try:
         full_name(name)
     except Unfit as error:
         raise typer.BadParameter(str(error), param_hint="NAME") from None
 
 
-def _content(kind: "FileKind", name: str, file: Path | None, literal: str | None) -> bytes:
+def _content(kind: FileKind, name: str, file: Path | None, literal: str | None) -> bytes:
     """Return the content. Of an input that is too large, only the allowed size is read."""
-    import os
-    import sys
-
-    from meshswarm.actions.files import too_large
-    from meshswarm.compose.convert.files import MAX_BYTES
-    from meshswarm.errors import Invalid, NotFound
 
     if (file is None) == (literal is None):
         raise typer.BadParameter("name either a FILE (- for standard input), or --literal TEXT")
@@ -312,10 +294,8 @@ def _labels(pairs: Sequence[str]) -> dict[str, str]:
 # --- output ---------------------------------------------------------------------------------------
 
 
-def listing(rows: Sequence["FileRow"], at_ms: int) -> "Listing":
+def listing(rows: Sequence[FileRow], at_ms: int) -> Listing:
     """List configs or secrets. The keys are the JSON contract."""
-    from meshswarm.cli.terminal.output import Column, Listing
-
     updated = {row.name: row.updated_at_ms for row in rows}
     return Listing(
         columns=(
@@ -331,9 +311,7 @@ def listing(rows: Sequence["FileRow"], at_ms: int) -> "Listing":
     )
 
 
-def _row(row: "FileRow") -> "Row":
-    from meshswarm.cli.terminal.rows import instant
-
+def _row(row: FileRow) -> Row:
     return {
         "name": row.name,
         "bytes": row.bytes,
@@ -346,11 +324,8 @@ def _row(row: "FileRow") -> "Row":
     }
 
 
-def _shown(row: "Config | Secret") -> dict[str, object]:
+def _shown(row: Config | Secret) -> dict[str, object]:
     """Return the content of a config, as text if possible; return nothing for a secret."""
-    import base64
-
-    from meshswarm.model.config import Config
 
     if not isinstance(row, Config):
         return {}
@@ -361,7 +336,4 @@ def _shown(row: "Config | Secret") -> dict[str, object]:
 
 
 def _show_effects(options: Options, effects: Sequence[tuple[str, str]]) -> None:
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects as listed
-
     show(options, listed(effects))

@@ -1,19 +1,33 @@
 """`meshswarm context`: choose the cluster that commands use, and share access to it."""
 
+import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from meshswarm.cli.contexts.files import Found, choice, choose, current, everything, file_named
+from meshswarm.cli.contexts import named as named_contexts
+from meshswarm.cli.contexts.files import (
+    Found,
+    choice,
+    choose,
+    current,
+    everything,
+    existing,
+    file_named,
+)
+from meshswarm.cli.contexts.line import context_of, line_in, line_of
+from meshswarm.cli.contexts.named import portable
 from meshswarm.cli.terminal.complete import complete_context
 from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
+from meshswarm.cli.terminal.pasted_argument import payload_of
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.errors import MeshswarmError, NotFound
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Row
+from meshswarm.formats.pasted_line import CONTEXT
+from meshswarm.settings import load_client_context
 
 app = typer.Typer(no_args_is_help=True, help="Choose the cluster that commands use.")
 
@@ -33,8 +47,6 @@ def ls(ctx: typer.Context, filters: Filters = None, output: Output = None) -> No
 
     Example: `meshswarm context ls`
     """
-    from meshswarm.cli.terminal.output import Column, Listing, show
-
     try:
         used = _used(ctx)
     except NotFound as error:
@@ -87,9 +99,6 @@ def use(
 
     Example: `meshswarm context use prod`
     """
-    import os
-
-    from meshswarm.cli.contexts.files import existing
 
     if (context is None) is not auto:
         raise typer.BadParameter("name one context, or use --auto", param_hint="NAME|PATH")
@@ -134,13 +143,6 @@ def add(
 
     Example: `meshswarm context add - --name prod`
     """
-    from meshswarm.cli.contexts import named as named_contexts
-    from meshswarm.cli.contexts.line import context_of
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.pasted_argument import payload_of
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.formats.pasted_line import CONTEXT
-
     context = context_of(payload_of(line, CONTEXT))
     name = name or context.cluster.name
     is_only = choice() is None and not everything()
@@ -160,10 +162,6 @@ def remove(ctx: typer.Context, names: Names, output: Output = None) -> None:
 
     Example: `meshswarm context rm old`
     """
-    from meshswarm.cli.contexts import named as named_contexts
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-
     for name in names:
         named_contexts.remove(name)
         if choice() == name:
@@ -198,11 +196,6 @@ def show_(
 
     Example: `meshswarm context show prod --line`
     """
-    from meshswarm.cli.contexts.files import existing
-    from meshswarm.cli.contexts.line import line_of
-    from meshswarm.cli.contexts.named import portable
-    from meshswarm.cli.terminal.output import show_document
-
     shown = _used(ctx) if context is None else Found(context, file_named(context))
     file = existing(shown.file)
     if line:
@@ -217,7 +210,7 @@ def show_(
     show_document(options_of(ctx, output), row_of(shown.name, file, shown))
 
 
-def row_of(name: str, file: Path, used: Found | None) -> "Row":
+def row_of(name: str, file: Path, used: Found | None) -> Row:
     """Return a context for programs. `used` is the context that commands use."""
     is_used = used is not None and file == used.file
     row: dict[str, object] = {
@@ -240,9 +233,6 @@ def row_of(name: str, file: Path, used: Found | None) -> "Row":
 
 def _described(file: Path) -> dict[str, object]:
     """Return what the context in this file says. Raises `MeshswarmError` if it is not valid."""
-    from meshswarm.cli.contexts.line import line_in
-    from meshswarm.settings import load_client_context
-
     context = line_in(file) or load_client_context(file)
     client = context.client
     return {
@@ -254,7 +244,7 @@ def _described(file: Path) -> dict[str, object]:
     }
 
 
-def _managers(row: "Row") -> list[dict[str, str]]:
+def _managers(row: Row) -> list[dict[str, str]]:
     managers = row["managers"]
     assert isinstance(managers, list), "`row_of` made it"
     return managers

@@ -5,15 +5,19 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from meshswarm.answers import FileRow
 from meshswarm.cli.terminal.messages import say
 from meshswarm.formats.wording import age
+from meshswarm.mesh.peers import Lane
+from meshswarm.mesh.requests import whole_of
+from meshswarm.model.file import FileKind
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.handlers.files import listing
+from meshswarm.store.view import Table, View
+from meshswarm.store.view_encoding import decode_view
 
 if TYPE_CHECKING:
-    from meshswarm.answers import FileRow
     from meshswarm.client import Client
-    from meshswarm.model.file import FileKind
-    from meshswarm.store.view import Table, View
 
 
 class OldState:
@@ -26,16 +30,11 @@ class OldState:
         """Do everything else as the client does."""
         return getattr(self._client, name)
 
-    async def read(self, *tables: "Table") -> "View":
+    async def read(self, *tables: Table) -> View:
         """Return these tables, or all, and say how old they are.
 
         Raises `Unavailable` if no manager answers.
         """
-        from meshswarm.mesh.peers import Lane
-        from meshswarm.mesh.requests import whole_of
-        from meshswarm.store.view import Table
-        from meshswarm.store.view_encoding import decode_view
-
         body = {"tables": [table.value for table in tables or Table]}
         chunks = self._client.chunks(Lane.DATA, "read.old", lambda: body, resume=False)
         async with aclosing(chunks) as found:
@@ -45,13 +44,11 @@ class OldState:
         say(f"this is what {manager} knows: its last change was {last}, later ones may be missing")
         return view
 
-    async def files(self, kind: "FileKind") -> "list[FileRow]":
+    async def files(self, kind: FileKind) -> list[FileRow]:
         """Return all configs or secrets, by name, without their contents."""
-        from meshswarm.store.handlers.files import listing
-
         return listing(await self.read(), kind)
 
-    def watch(self, *_: "Table") -> Any:
+    def watch(self, *_: Table) -> Any:
         """Refuse to wait for changes, which a manager without a majority does not get."""
         raise typer.BadParameter("an old state does not change", param_hint="--stale, --watch")
 

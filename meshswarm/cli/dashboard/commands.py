@@ -1,18 +1,26 @@
 """`meshswarm dashboard`: log a browser in, and bring the dashboard to this machine."""
 
+import asyncio
 import os
+import signal
+import socket
 import sys
-from typing import TYPE_CHECKING, Annotated
+import threading
+import webbrowser
+from contextlib import suppress
+from typing import Annotated
+from urllib.parse import urlsplit
 
 import typer
 
+from meshswarm.api.sockets import is_loopback
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
-
-if TYPE_CHECKING:
-    import socket
-
-    from meshswarm.client import Client
+from meshswarm.client import Client
+from meshswarm.errors import Denied, NotFound, Unavailable
+from meshswarm.model.credential import LINK_MS
 
 LOGOUT_S = 2.0
 """How long the command tries to end its session when it stops."""
@@ -52,8 +60,6 @@ def dashboard(
     Example: `meshswarm dashboard --print`
     """
     from meshswarm.cli.clients.credential_calls import new_link
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.dashboard.http_forwarding import listening
 
     options = options_of(ctx, None)
     if url is not None:
@@ -66,9 +72,6 @@ def dashboard(
 
 def _base_of(url: str, port: int | None) -> str:
     """Return the scheme, host and port. Raises a usage error if the link would not work there."""
-    from urllib.parse import urlsplit
-
-    from meshswarm.api.sockets import is_loopback
 
     if port is not None:
         raise typer.BadParameter("--url forwards no port", param_hint="--port")
@@ -84,15 +87,9 @@ def _base_of(url: str, port: int | None) -> str:
     return f"{parts.scheme}://{parts.netloc}"
 
 
-async def _forward(client: "Client", listener: "socket.socket", only_print: bool) -> None:
+async def _forward(client: Client, listener: socket.socket, only_print: bool) -> None:
     """Forward until a signal comes. Then log out: another program may get the port next."""
-    import asyncio
-    import signal
-    from contextlib import suppress
-
     from meshswarm.cli.clients.credential_calls import end, id_of, new_link
-    from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at
-    from meshswarm.errors import Denied, NotFound, Unavailable
 
     secret, stop = await new_link(client), asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -113,10 +110,6 @@ async def _forward(client: "Client", listener: "socket.socket", only_print: bool
 
 def _show(link: str, only_print: bool) -> None:
     """Print the link, and open it if this machine has a screen."""
-    import threading
-    import webbrowser
-
-    from meshswarm.model.credential import LINK_MS
 
     say(f"This link logs one browser in, within {LINK_MS // 60_000} minutes:")
     print(link, flush=True)

@@ -1,17 +1,23 @@
 """The commands of `meshswarm dev`."""
 
+import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.answers import Answer
+from meshswarm.cli.cluster.status_tables import leader_of
+from meshswarm.cli.dev import layout
+from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
+from meshswarm.cli.dev.layout import Layout
+from meshswarm.cli.dev.processes import Pulse, noted, pulse
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, show, show_document
+from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import count, seconds
-
-if TYPE_CHECKING:
-    from meshswarm.answers import Answer
-    from meshswarm.cli.dev.layout import Layout
+from meshswarm.reports.plain import plain
 
 app = typer.Typer()
 
@@ -86,9 +92,7 @@ def supervise(
 
     Example: `meshswarm dev supervise --data-dir DIR`
     """
-    import asyncio
-
-    from meshswarm.cli.dev import layout, supervisor
+    from meshswarm.cli.dev import supervisor
 
     asyncio.run(supervisor.supervise(layout.find(data_dir)))
 
@@ -99,9 +103,6 @@ def status(ctx: typer.Context, data_dir: DataDir = None, output: Output = None) 
 
     Example: `meshswarm dev status -o json`
     """
-    from meshswarm.cli.dev.processes import Pulse, noted, pulse
-    from meshswarm.cli.terminal.output import Column, Listing, show
-
     options = options_of(ctx, output)
     layout = _layout(ctx, data_dir)
     any_runs = any(noted(node.mark) is not None for node in layout.nodes())
@@ -163,14 +164,9 @@ def kill(
     _say_how_back(node)
 
 
-def _kill_leader(options: Options, layout: "Layout") -> None:
-    import asyncio
-
+def _kill_leader(options: Options, layout: Layout) -> None:
     from meshswarm.cli.dev import control
-    from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
     from meshswarm.cli.dev.live import program
-    from meshswarm.cli.terminal.output import show_document
-    from meshswarm.reports.plain import plain
 
     async def measure() -> Cost:
         async with options.connect(layout.client) as client:
@@ -238,13 +234,11 @@ def resume(ctx: typer.Context, node: Node, data_dir: DataDir = None) -> None:
     say(f"{node} goes on")
 
 
-def _layout(ctx: typer.Context, data_dir: Path | None) -> "Layout":
+def _layout(ctx: typer.Context, data_dir: Path | None) -> Layout:
     """Return the chosen cluster.
 
     `--data-dir` may stand after the name of the command, or before it, behind `dev`.
     """
-    from meshswarm.cli.dev import layout
-
     above: str | None = ctx.parent.params.get("data_dir") if ctx.parent is not None else None
     chosen = data_dir or (Path(above) if above else None)
     context = options_of(ctx).context
@@ -253,13 +247,10 @@ def _layout(ctx: typer.Context, data_dir: Path | None) -> "Layout":
     return layout.find(chosen)
 
 
-def _leader(options: Options, layout: "Layout") -> str | None:
+def _leader(options: Options, layout: Layout) -> str | None:
     """Return the name of the leading node, or None."""
-    import asyncio
 
-    from meshswarm.cli.cluster.status_tables import leader_of
-
-    async def statuses() -> "list[Answer]":
+    async def statuses() -> list[Answer]:
         async with options.connect(layout.client) as client:
             return await client.statuses()
 
@@ -267,9 +258,7 @@ def _leader(options: Options, layout: "Layout") -> str | None:
     return None if leader is None else leader.name
 
 
-def _leader_name(options: Options, layout: "Layout") -> str:
-    from meshswarm.errors import Unavailable
-
+def _leader_name(options: Options, layout: Layout) -> str:
     name = _leader(options, layout)
     if name is None:
         raise Unavailable("there is no leader now", hint="meshswarm cluster status")

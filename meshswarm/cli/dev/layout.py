@@ -26,7 +26,9 @@ from meshswarm.cli.contexts.files import (
     dev_record,
     dev_supervisor,
 )
+from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
+from meshswarm.model.service import RuntimeKind
 
 PORTS = range(20_000, 32_000)
 """The ports of the nodes, below those that Linux gives to outgoing connections."""
@@ -165,9 +167,6 @@ def make(root: Path, *, nodes: int | None, with_docker: bool) -> Layout:
 
     :raises Conflict: if the existing cluster has another number of nodes.
     """
-    from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
-    from meshswarm.model.service import RuntimeKind
-
     layout = Layout(root.resolve())
     if layout.exists:
         present = sum(not any(node.folder.glob("*.pool")) for node in layout.nodes())

@@ -30,12 +30,12 @@ from meshswarm.errors import Unavailable
 from meshswarm.model.network import Protocol
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode, ServiceSpec
+from meshswarm.model.stack import StackSpec
 from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from meshswarm.model.stack import StackSpec
 
 EVENTS_MAX = 8
 """The largest number of events that the view shows."""
@@ -229,7 +229,7 @@ def addresses_of(services: Iterable[ServiceSpec]) -> list[str]:
     return lines
 
 
-def example_of(stack: "StackSpec | None") -> str | None:
+def example_of(stack: StackSpec | None) -> str | None:
     """Return a service of the stack for the commands to try."""
     services = () if stack is None else stack.services
     return next((s.name for s in services if s.mode is Mode.REPLICATED), None)
@@ -241,7 +241,7 @@ def replicated_service(view: View) -> str | None:
     return next((spec.name for spec in services if spec.mode is Mode.REPLICATED), None)
 
 
-def load_job_of(stack: "StackSpec | None") -> str | None:
+def load_job_of(stack: StackSpec | None) -> str | None:
     """Return the stack's job that makes load for an autoscaled service; None if it has none."""
     if stack is None or not any(spec.autoscale for spec in stack.services):
         return None

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
 from attrs import frozen
 
@@ -33,12 +32,10 @@ from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import printing
+from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.resolve import Resolve
 from meshswarm.store.view import Table
-
-if TYPE_CHECKING:
-    from meshswarm.compose.load import Loaded
 
 POLL_S = 0.02
 
@@ -51,7 +48,7 @@ class Wanted:
     deploy: Path | None
     data_dir: Path | None
 
-    def stack(self) -> "Loaded | None":
+    def stack(self) -> Loaded | None:
         """Return the stack to deploy. Errors in its file are raised before anything is started."""
         return None if self.deploy is None else load_stack(self.deploy, None, say_notice)
 
@@ -82,7 +79,7 @@ def in_foreground(options: Options, wanted: Wanted) -> int:
     return 0
 
 
-async def _run(options: Options, files: Layout, stack: "Loaded | None") -> None:
+async def _run(options: Options, files: Layout, stack: Loaded | None) -> None:
     cancel_on_signal(signal.SIGTERM, signal.SIGHUP)
     deployed = stack.spec if stack else None
     screen = Screen(files, example_of(deployed), load_job_of(deployed))
@@ -140,7 +137,7 @@ async def _wait_until_up(options: Options, files: Layout) -> tuple[str | None, l
         return known, await entrances(client, files)
 
 
-async def _deploy(options: Options, files: Layout, stack: "Loaded") -> None:
+async def _deploy(options: Options, files: Layout, stack: Loaded) -> None:
     async with options.connect(files.client) as client:
         with printing(options) as tell:
             await deploy(client, stack, tell=tell)

@@ -4,8 +4,14 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.disks import pruning
+from meshswarm.cli.disks.named_volumes import inspected, remove_named
+from meshswarm.cli.disks.prune_plan import Finding, listing
 from meshswarm.cli.terminal.complete import complete_node
-from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.options import Format, Output, options_of
+from meshswarm.cli.terminal.output import show, show_document
+from meshswarm.model.disk_use import ItemKind
 
 SIZES_S = 3
 """How long lists wait for an engine to measure sizes, unless the user says otherwise."""
@@ -63,9 +69,6 @@ def prune(
 
     Example: `meshswarm prune --dry-run`
     """
-    from meshswarm.cli.disks import pruning
-    from meshswarm.model.disk_use import ItemKind
-
     kinds = tuple(kind for kind in ItemKind if volumes or kind is not ItemKind.VOLUME)
     scope = pruning.Scope(
         kinds=kinds, nodes=node, sizes_within_s=size_timeout, local_images=local_images
@@ -87,9 +90,6 @@ def prune_volumes(
 
     Example: `meshswarm volume prune --dry-run`
     """
-    from meshswarm.cli.disks import pruning
-    from meshswarm.model.disk_use import ItemKind
-
     scope = pruning.Scope(kinds=(ItemKind.VOLUME,), nodes=node, sizes_within_s=size_timeout)
     pruning.prune(options_of(ctx, output), scope, dry_run=dry_run, yes=yes)
 
@@ -105,11 +105,6 @@ def inspect_volumes(
 
     Example: `meshswarm volume inspect shop_data`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.disks.named_volumes import inspected
-    from meshswarm.cli.terminal.options import Format
-    from meshswarm.cli.terminal.output import show_document
-
     options = options_of(ctx, output)
     rows = ask(options, lambda client: inspected(client, volumes, node, size_timeout))
     if options.format is Format.NAME:
@@ -138,11 +133,6 @@ def remove_volumes(
 
     Example: `meshswarm volume rm shop_data`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.disks.named_volumes import remove_named
-    from meshswarm.cli.disks.prune_plan import Finding, listing
-    from meshswarm.cli.terminal.output import show
-
     options, done = options_of(ctx, output), list[Finding]()
     try:
         ask(options, lambda client: remove_named(client, volumes, node, done, force=force))

@@ -1,18 +1,25 @@
 """`meshswarm doctor`: find what is wrong with this host and its cluster, and say what helps."""
 
+import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve
 
-from meshswarm.cli.terminal.options import Format, Output, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.cli.doctor.finding import Finding
-    from meshswarm.cli.terminal.options import Options
-    from meshswarm.cli.terminal.output import Row
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.contexts.files import choice, config_home, current, dev_contexts, named_contexts
+from meshswarm.cli.contexts.known_managers import doubt_managers
+from meshswarm.cli.doctor.cluster_checks import check_cluster
+from meshswarm.cli.doctor.finding import Finding, Level
+from meshswarm.cli.doctor.gather_cluster import gather_cluster
+from meshswarm.cli.doctor.gather_host import gather_host
+from meshswarm.cli.doctor.host_checks import check_host, of_error
+from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width
+from meshswarm.cli.terminal.tables import hanging
+from meshswarm.errors import MeshswarmError, NotFound
 
 SETTINGS = Path("/etc/meshswarm/node.toml")
 """The usual place of a node's settings."""
@@ -46,9 +53,6 @@ def doctor(
 
     Example: `meshswarm doctor`
     """
-    from meshswarm.cli.doctor.finding import Level
-    from meshswarm.cli.terminal.output import Column, Listing, show, terminal_width
-
     options = options_of(ctx, output)
     findings = examine(options, config)
     if options.format in (Format.TABLE, Format.WIDE):
@@ -60,27 +64,11 @@ def doctor(
         raise typer.Exit(1)
 
 
-def examine(options: "Options", config: Path | None) -> "list[Finding]":
+def examine(options: Options, config: Path | None) -> list[Finding]:
     """Return the findings about the node of this host and about the cluster of the context.
 
     Without either, return what a node would lack here.
     """
-    import os
-
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.contexts.files import (
-        choice,
-        config_home,
-        current,
-        dev_contexts,
-        named_contexts,
-    )
-    from meshswarm.cli.contexts.known_managers import doubt_managers
-    from meshswarm.cli.doctor.cluster_checks import check_cluster
-    from meshswarm.cli.doctor.gather_cluster import gather_cluster
-    from meshswarm.cli.doctor.gather_host import gather_host
-    from meshswarm.cli.doctor.host_checks import check_host, of_error
-    from meshswarm.errors import MeshswarmError, NotFound
 
     own = [] if os.geteuid() == 0 else [config_home() / SETTINGS.name]
     settings_file = config or next(filter(_is_there, [*own, SETTINGS]), None)
@@ -135,11 +123,8 @@ def _is_there(file: Path) -> bool:
     return True
 
 
-def in_words(findings: "Sequence[Finding]", width: int | None, *, show_all: bool) -> Iterator[str]:
+def in_words(findings: Sequence[Finding], width: int | None, *, show_all: bool) -> Iterator[str]:
     """Yield the findings as people read them, errors first."""
-    from meshswarm.cli.doctor.finding import Level
-    from meshswarm.cli.terminal.tables import hanging
-
     for level in (Level.ERROR, Level.WARNING, *([Level.OK] if show_all else [])):
         for finding in findings:
             if finding.level is not level:
@@ -156,7 +141,7 @@ def in_words(findings: "Sequence[Finding]", width: int | None, *, show_all: bool
         yield f"ok: {', '.join(well)}"
 
 
-def row_of(finding: "Finding") -> "Row":
+def row_of(finding: Finding) -> Row:
     """Return a finding for programs."""
     return {
         "check": finding.check,

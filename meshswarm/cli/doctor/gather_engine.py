@@ -6,6 +6,7 @@ import shutil
 import socket
 from collections.abc import Mapping
 
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.cli.doctor.host_facts import EngineFacts, EngineProblem
 
 UNIX = "unix://"
@@ -37,7 +38,6 @@ def engine_facts(docker_host: str, environment: Mapping[str, str]) -> EngineFact
             is_installed=is_installed,
         )
     from meshswarm.agent.runtimes.docker.engine.calls import Engine
-    from meshswarm.agent.runtimes.interface import RuntimeFailure
 
     engine = Engine(docker_host, POOL_SIZE)
     try:

@@ -1,11 +1,18 @@
 """`meshswarm entry`: enable, show and disable the HTTP entry."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+import asyncio
+from typing import Annotated, Any
 
 import typer
 
+from meshswarm.actions.checks.routes import NOT_ENABLED, statuses_of
 from meshswarm.actions.services.change import change
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.entry import overview
+from meshswarm.cli.entry.enabling import put_entry, removal
+from meshswarm.cli.entry.option_values import changes_of
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -15,11 +22,12 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.output import show, show_document
 from meshswarm.cli.terminal.progress import act
+from meshswarm.client import Client
+from meshswarm.entry.rules import host_name
 from meshswarm.pacing.wall_clock import now_ms
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
+from meshswarm.store.topics.entry import RenewCertificate
 
 LOOK_S = 1.0
 """The time between two looks of `--watch`. Entries report their state outside the log."""
@@ -112,10 +120,6 @@ def enable(
 
     Example: `meshswarm entry enable --email ops@example.org`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.entry.enabling import put_entry
-    from meshswarm.cli.entry.option_values import changes_of
-
     changes = changes_of(
         authority=authority,
         authority_ca=authority_ca,
@@ -146,15 +150,10 @@ def ls(
 
     Example: `meshswarm entry ls`
     """
-    import asyncio
-
-    from meshswarm.actions.checks.routes import statuses_of
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.entry import overview
 
     options, chosen = options_of(ctx, output), parse_filters(filters)
 
-    async def work(client: "Client") -> None:
+    async def work(client: Client) -> None:
         shown = None
         while True:
             view = await client.read(*overview.TABLES)
@@ -170,11 +169,6 @@ def ls(
 
 
 def _show(options: Options, document: dict[str, Any]) -> None:
-    from meshswarm.actions.checks.routes import NOT_ENABLED
-    from meshswarm.cli.entry import overview
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.cli.terminal.output import show, show_document
-
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, document)
     elif options.format is Format.NAME:
@@ -201,9 +195,6 @@ def renew(
 
     Example: `meshswarm entry renew shop.example.org`
     """
-    from meshswarm.entry.rules import host_name
-    from meshswarm.store.topics.entry import RenewCertificate
-
     command = RenewCertificate(name=host_name(name))
     act(
         options_of(ctx, output),
@@ -219,8 +210,6 @@ def disable(
 
     Example: `meshswarm entry disable`
     """
-    from meshswarm.cli.entry.enabling import removal
-
     wait_s = None if detach else timeout
     act(
         options_of(ctx, output),

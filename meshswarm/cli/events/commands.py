@@ -1,20 +1,28 @@
 """`meshswarm events`: what happened to nodes, services and tasks, when, and why."""
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from attrs import frozen
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.events.lines import EventLines
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.listing import Filter, parse_filters
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
+from meshswarm.cli.terminal.output import show_json_line, terminal_width
+from meshswarm.cli.terminal.timestamps import instant_of
+from meshswarm.ids import Index
+from meshswarm.model.member import MemberRole
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.event_history import Event, asked, changes, concerns, past
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
-    from meshswarm.reports.event_history import Event
-    from meshswarm.store.view import Table, View
 
 Show = Callable[["Sequence[Event]"], None]
 """Prints events."""
@@ -104,7 +112,7 @@ class Wanted:
     follow: bool
     filters: tuple[Filter, ...]
 
-    def chosen(self, events: "Iterable[Event]") -> "list[Event]":
+    def chosen(self, events: Iterable[Event]) -> list[Event]:
         """Return the events that are new enough and pass all filters."""
         return [
             event
@@ -114,9 +122,6 @@ class Wanted:
 
 
 def _wanted(since: str | None, tail: int | None, follow: bool, filters: list[str] | None) -> Wanted:
-    from meshswarm.cli.terminal.timestamps import instant_of
-    from meshswarm.reports.event_history import Event
-
     found = parse_filters(filters)
     known = Event(at_ms=0, kind="", name="", event="").row()
     for each in found:
@@ -133,15 +138,10 @@ def _wanted(since: str | None, tail: int | None, follow: bool, filters: list[str
 
 
 def _run(options: Options, wanted: Wanted, service: str | None = None) -> None:
-    from meshswarm.cli.contexts.connection import ask
-
     ask(options, lambda client: _tell(client, options, wanted, service))
 
 
 async def _tell(client: "Client", options: Options, wanted: Wanted, service: str | None) -> None:
-    import asyncio
-
-    from meshswarm.reports.event_history import past
 
     view = await client.read(*_tables())
     is_meant = _chooser(view, service)
@@ -158,10 +158,8 @@ async def _tell(client: "Client", options: Options, wanted: Wanted, service: str
             await _follow(client, show, view, wanted, is_meant)
 
 
-def _tables() -> "tuple[Table, ...]":
+def _tables() -> tuple[Table, ...]:
     """Return the tables that `event_history` needs."""
-    from meshswarm.store.view import Table
-
     return (
         Table.MEMBERS,
         Table.NODES,
@@ -179,20 +177,15 @@ def _tables() -> "tuple[Table, ...]":
     )
 
 
-def _chooser(view: "View", service: str | None) -> "Callable[[Event], bool]":
-    from meshswarm.reports.event_history import concerns
-
+def _chooser(view: View, service: str | None) -> Callable[[Event], bool]:
     if service is None:
         return lambda _: True
     found = view.find_service(service)
     return lambda event: concerns(event, found)
 
 
-async def _asked(client: "Client", view: "View") -> "list[Event]":
+async def _asked(client: "Client", view: View) -> list[Event]:
     """Return the users' commands near the end of the log, as events."""
-    from contextlib import aclosing
-
-    from meshswarm.reports.event_history import asked
 
     non_users = _non_users(view)
     async with aclosing(client.log(tail=LOG_ENTRIES)) as lines:
@@ -203,10 +196,8 @@ async def _asked(client: "Client", view: "View") -> "list[Event]":
         ]
 
 
-def _non_users(view: "View") -> set[str]:
+def _non_users(view: View) -> set[str]:
     """Return the authors of commands that are not clients: nodes, also removed ones, and Raft."""
-    from meshswarm.model.member import MemberRole
-
     clients = {one.name for one in view.members.values() if one.role is MemberRole.CLIENT}
     nodes = {one.name for one in view.members.values()} - clients
     return {*nodes, *view.node_ids, "raft", "?"}
@@ -215,13 +206,10 @@ def _non_users(view: "View") -> set[str]:
 async def _follow(
     client: "Client",
     show: "Show",
-    view: "View",
+    view: View,
     wanted: Wanted,
-    is_meant: "Callable[[Event], bool]",
+    is_meant: Callable[[Event], bool],
 ) -> None:
-    from contextlib import aclosing
-
-    from meshswarm.reports.event_history import changes
 
     async with aclosing(client.watch(*_tables())) as newer:
         async for after in newer:
@@ -234,15 +222,10 @@ async def _follow(
 async def _follow_log(
     client: "Client",
     show: "Show",
-    view: "View",
+    view: View,
     wanted: Wanted,
-    is_meant: "Callable[[Event], bool]",
+    is_meant: Callable[[Event], bool],
 ) -> None:
-    from contextlib import aclosing
-
-    from meshswarm.ids import Index
-    from meshswarm.reports.event_history import asked
-    from meshswarm.store.view import Table
 
     non_users = _non_users(view)
     lines = client.log(start=Index(view.index + 1), follow=True)
@@ -257,13 +240,11 @@ async def _follow_log(
 
 def _shower(options: Options) -> "Show":
     """Return the function that prints events in the chosen format."""
-    from meshswarm.cli.terminal.output import show_json_line, terminal_width
-
     width = terminal_width(options)
     if width is not None and options.format in (Format.TABLE, Format.WIDE):
         return _on_terminal(options, width)
 
-    def show(events: "Sequence[Event]") -> None:
+    def show(events: Sequence[Event]) -> None:
         for event in events:
             if options.format in (Format.JSON, Format.YAML):
                 show_json_line(event.row())
@@ -274,14 +255,13 @@ def _shower(options: Options) -> "Show":
 
 
 def _on_terminal(options: Options, width: int) -> "Show":
-    from meshswarm.cli.events.lines import EventLines
     from meshswarm.cli.terminal.console import PlainConsole
 
     lines = EventLines(width, now_ms())
     force = True if options.color is When.ALWAYS else None
     console = PlainConsole(force_terminal=force, highlight=False)
 
-    def show(events: "Sequence[Event]") -> None:
+    def show(events: Sequence[Event]) -> None:
         for text in lines.of(events):
             if options.color is When.NEVER:
                 print(text.plain, flush=True)

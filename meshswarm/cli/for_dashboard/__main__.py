@@ -20,6 +20,7 @@ from typing import Any
 import typer
 
 from meshswarm.actions.events import Event, Notice, info
+from meshswarm.cli.main import app
 from meshswarm.cli.terminal.options import Options
 from meshswarm.client import LIMITS, Client
 from meshswarm.errors import Invalid, MeshswarmError, to_wire
@@ -80,8 +81,6 @@ def _limit(order: dict[str, Any]) -> None:
 def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     options = Options(connect=partial(_connect, order), on_notice=_send_notice)
     if order["work"] == "command":
-        from meshswarm.cli.main import app
-
         try:
             code = app(order["arguments"], "meshswarm", standalone_mode=False, obj=options)
         except typer.TyperException as error:

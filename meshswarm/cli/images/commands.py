@@ -1,17 +1,22 @@
 """`meshswarm image push`, `ls` and `rm`."""
 
-from typing import TYPE_CHECKING, Annotated
+from functools import partial
+from typing import Annotated
 
 import typer
+from attrs import evolve
 
+from meshswarm.actions.images.scope import scope_of
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.images.rows import images, removal
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.store.view import View
+from meshswarm.cli.terminal.output import Listing
+from meshswarm.client import Client
+from meshswarm.errors import Invalid
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -54,19 +59,13 @@ def push(
 
     Example: `meshswarm image push app:1`
     """
-    from functools import partial
-
     from meshswarm.actions.images.push import push_from_node, push_image
-    from meshswarm.actions.images.scope import scope_of
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.errors import Invalid
     from meshswarm.features.builds.agent.client_engine import use_docker_context
-    from meshswarm.store.view import Table
 
     if source is None:
         use_docker_context()
 
-    async def work(client: "Client") -> None:
+    async def work(client: Client) -> None:
         view = await client.read(Table.NODES, Table.MEMBERS)
         scope = scope_of(client, view, stack or "")
         if stack and not scope:
@@ -96,11 +95,8 @@ def ls(
 
     Example: `meshswarm image ls --filter state=current`
     """
-    from meshswarm.cli.images.rows import images
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return images(view, now_ms())
 
     tables = (Table.IMAGES, Table.NODES, Table.SERVICES, Table.REVISIONS, Table.JOBS, Table.RUNS)
@@ -131,14 +127,8 @@ def rm(
 
     Example: `meshswarm image rm app:1`
     """
-    from attrs import evolve
 
-    from meshswarm.actions.images.scope import scope_of
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.images.rows import removal
-    from meshswarm.store.view import Table
-
-    async def work(client: "Client") -> None:
+    async def work(client: Client) -> None:
         view = await client.read(Table.IMAGES, Table.MEMBERS)
         scope = scope_of(client, view, stack or "") or stack or ""
         for command in dict.fromkeys(removal(view, name, scope) for name in names):

@@ -1,9 +1,12 @@
 """`meshswarm job`: run jobs by hand or on a schedule, and show how their runs went."""
 
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Callable
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs.options import (
     LogFollow,
     LogSince,
@@ -12,6 +15,7 @@ from meshswarm.cli.logs.options import (
     LogUntil,
     request_of,
 )
+from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
@@ -24,16 +28,15 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.output import Listing, show, show_document
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.model.job import Job, Run
 from meshswarm.pacing.wall_clock import now_ms
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.model.job import Job, Run
-    from meshswarm.store.commands import Command
-    from meshswarm.store.view import Table, View
+from meshswarm.store.commands import Command
+from meshswarm.store.topics.jobs import CancelRun, PauseJob, RemoveJob, ResumeJob, RunJob
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(
     no_args_is_help=True, help="List, run and pause jobs, and show their runs and logs."
@@ -52,9 +55,8 @@ def ls(
 
     Example: `meshswarm job ls --filter state=running -o json`
     """
-    from meshswarm.cli.jobs import rows as job_rows
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return job_rows.jobs(view, now_ms())
 
     show_list(options_of(ctx, output, stale=stale), _tables(), make, filters=filters, watch=watch)
@@ -75,8 +77,6 @@ def run(
 
     Example: `meshswarm job run shop_migrate`
     """
-    from meshswarm.cli.contexts.connection import ask
-
     options = options_of(ctx, output)
     try:
         ask(options, lambda client: _run(client, options, job, detach, timeout))
@@ -98,9 +98,8 @@ def history(
 
     Example: `meshswarm job history shop_backup --filter phase=failed`
     """
-    from meshswarm.cli.jobs import rows as job_rows
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return job_rows.history(view, view.find_job(job), now_ms())
 
     show_list(options_of(ctx, output, stale=stale), _tables(), make, filters=filters, watch=watch)
@@ -112,9 +111,6 @@ def inspect(ctx: typer.Context, job: JobName, output: Output = None) -> None:
 
     Example: `meshswarm job inspect shop_backup -o json`
     """
-    from meshswarm.cli.jobs import rows as job_rows
-    from meshswarm.cli.terminal.output import show_document
-
     options = options_of(ctx, output)
     view = _read(options)
     show_document(options, job_rows.document(view, view.find_job(job), now_ms()))
@@ -146,9 +142,6 @@ def logs(
 
     Example: `meshswarm job logs shop_backup --run 7`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.logs.stream import print_logs
-
     options = options_of(ctx, output, stale=stale)
     view = _read(options)
     chosen = _chosen(view, view.find_job(job), number)
@@ -170,8 +163,6 @@ def pause(ctx: typer.Context, job: JobName, output: Output = None) -> None:
 
     Example: `meshswarm job pause shop_backup`
     """
-    from meshswarm.store.topics.jobs import PauseJob
-
     _change(options_of(ctx, output), lambda view: PauseJob(job_id=view.find_job(job).id))
 
 
@@ -183,8 +174,6 @@ def resume(ctx: typer.Context, job: JobName, output: Output = None) -> None:
 
     Example: `meshswarm job resume shop_backup`
     """
-    from meshswarm.store.topics.jobs import ResumeJob
-
     _change(options_of(ctx, output), lambda view: ResumeJob(job_id=view.find_job(job).id))
 
 
@@ -204,9 +193,8 @@ def cancel(
 
     Example: `meshswarm job cancel shop_backup`
     """
-    from meshswarm.store.topics.jobs import CancelRun
 
-    def make(view: "View") -> "list[tuple[Command, set[str]]]":
+    def make(view: View) -> list[tuple[Command, set[str]]]:
         runs = [run for target in targets for run in _under_way(view, target)]
         return [
             (CancelRun(service_id=run.service_id), {view.services[run.service_id].spec.name})
@@ -231,9 +219,8 @@ def rm(
 
     Example: `meshswarm job rm shop_backup`
     """
-    from meshswarm.store.topics.jobs import RemoveJob
 
-    def make(view: "View") -> "list[tuple[Command, set[str]]]":
+    def make(view: View) -> list[tuple[Command, set[str]]]:
         found = [view.find_job(name) for name in jobs]
         return [
             (
@@ -249,43 +236,30 @@ def rm(
 # --- parts --------------------------------------------------------------------------------------
 
 
-def _tables() -> "tuple[Table, ...]":
-    from meshswarm.store.view import Table
-
+def _tables() -> tuple[Table, ...]:
     return (Table.JOBS, Table.RUNS, Table.SERVICES, Table.TASKS, Table.NODES)
 
 
-def _read(options: Options) -> "View":
-    from meshswarm.cli.contexts.connection import ask
-
+def _read(options: Options) -> View:
     return ask(options, lambda client: client.read(*_tables()))
 
 
-def _change(options: Options, command: "Callable[[View], Command]") -> None:
-    from meshswarm.cli.contexts.connection import ask
-
+def _change(options: Options, command: Callable[[View], Command]) -> None:
     ask(options, lambda client: _propose(client, options, command))
 
 
 async def _propose(
-    client: "Client", options: Options, command: "Callable[[View], Command]"
+    client: Client, options: Options, command: Callable[[View], Command]
 ) -> list[str]:
     """Propose the command, print its effects, and return the names of the changed objects."""
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.view import Table
-
     outcome = await client.propose(command(await client.read(Table.JOBS, Table.SERVICES)))
     show(options, effects(outcome.effects))
     return [name for name, _ in outcome.effects]
 
 
-async def _run(
-    client: "Client", options: Options, job: str, detach: bool, timeout_s: float
-) -> None:
+async def _run(client: Client, options: Options, job: str, detach: bool, timeout_s: float) -> None:
     from meshswarm.actions.waiting.slots import Goal
     from meshswarm.cli.terminal.progress import wait
-    from meshswarm.store.topics.jobs import RunJob
 
     names = await _propose(client, options, lambda view: RunJob(job_id=view.find_job(job).id))
     if detach:
@@ -297,18 +271,15 @@ async def _run(
 
 def _stop(
     options: Options,
-    make: "Callable[[View], list[tuple[Command, set[str]]]]",
+    make: Callable[[View], list[tuple[Command, set[str]]]],
     detach: bool,
     timeout_s: float,
 ) -> None:
     """Carry out commands that stop runs, and wait until the runs with the given names are gone."""
-    from meshswarm.cli.contexts.connection import ask
 
-    async def work(client: "Client") -> None:
+    async def work(client: Client) -> None:
         from meshswarm.actions.waiting.slots import Goal
-        from meshswarm.cli.terminal.output import show
         from meshswarm.cli.terminal.progress import wait
-        from meshswarm.cli.terminal.rows import effects
 
         made = make(await client.read(*_tables()))  # make all commands before proposing the first
         done = [one for command, _ in made for one in (await client.propose(command)).effects]
@@ -324,13 +295,11 @@ def _stop(
         raise typer.Exit(130) from None
 
 
-def _under_way(view: "View", target: str) -> "list[Run]":
+def _under_way(view: View, target: str) -> list[Run]:
     """Return the runs of a job that are in progress, or the named run.
 
     :raises Conflict: if there is no such run.
     """
-    from meshswarm.errors import Conflict
-
     service = view.service_named(target)
     run = view.runs.get(service.id) if service is not None else None
     if run is not None:
@@ -345,10 +314,8 @@ def _under_way(view: "View", target: str) -> "list[Run]":
     return found
 
 
-def _chosen(view: "View", job: "Job", number: int | None) -> "Run":
+def _chosen(view: View, job: Job, number: int | None) -> Run:
     """Return the run with that number, or the last run."""
-    from meshswarm.errors import NotFound
-
     runs = view.runs_of(job.id)
     found = [one for one in runs if number is None or one.number == number]
     if not found:

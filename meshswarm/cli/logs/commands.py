@@ -1,9 +1,10 @@
 """`meshswarm logs`: print the output of services, tasks, stacks and jobs."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import (
     LogFollow,
     LogSince,
@@ -12,12 +13,11 @@ from meshswarm.cli.logs.options import (
     LogUntil,
     request_of,
 )
+from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.store.view import View
+from meshswarm.client import Client
+from meshswarm.store.view import Table, View
 
 
 def logs(
@@ -42,13 +42,9 @@ def logs(
 
     Example: `meshswarm logs shop -f --tail 20`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.logs.stream import print_logs
-    from meshswarm.store.view import Table
-
     options = options_of(ctx, output)
 
-    async def run(client: "Client") -> None:
+    async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
         names = [name for target in targets for name in _services_of(view, target)]
         await print_logs(client, options, request_of(names, follow, tail, since, until, timestamps))
@@ -56,7 +52,7 @@ def logs(
     ask(options, run)
 
 
-def _services_of(view: "View", target: str) -> list[str]:
+def _services_of(view: View, target: str) -> list[str]:
     """Return the services of a stack, or the last run of a job. Other targets stay as they are."""
     if view.service_named(target) is not None:
         return [target]

@@ -1,14 +1,13 @@
 """The options of commands that print logs."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.logs.stream import LogRequest
+from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.pacing.wall_clock import now_ms
-
-if TYPE_CHECKING:
-    from meshswarm.cli.logs.stream import LogRequest
 
 LogFollow = Annotated[
     bool, typer.Option("--follow", "-f", help="Keep printing new lines as they are written.")
@@ -50,14 +49,11 @@ def request_of(
     since: str | None,
     until: str | None,
     timestamps: bool,
-) -> "LogRequest":
+) -> LogRequest:
     """Return the request that these options describe.
 
     Raises a usage error if they do not fit together.
     """
-    from meshswarm.cli.logs.stream import LogRequest
-    from meshswarm.cli.terminal.timestamps import instant_of
-
     if follow and until is not None:
         raise typer.BadParameter("does not go with --follow", param_hint="--until")
     return LogRequest(

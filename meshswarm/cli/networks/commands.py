@@ -4,13 +4,14 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from meshswarm.cli.networks.rows import networks
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.output import Listing
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
-    from meshswarm.store.view import View
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -34,10 +35,8 @@ def ls(
 
     Example: `meshswarm network ls --filter spans_hosts=no`
     """
-    from meshswarm.cli.networks.rows import networks
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: "Client", view: View) -> Listing:
         return networks(view)
 
     tables = (Table.NETWORKS, Table.NODES, Table.SERVICES)

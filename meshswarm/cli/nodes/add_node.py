@@ -4,15 +4,28 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from attrs import evolve
 
+from meshswarm.cli.contexts.connection import ask, cluster_used
+from meshswarm.cli.nodes.new_cluster import (
+    NewNode,
+    checked_peer,
+    host_of,
+    refuse_present,
+    write_node,
+)
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
+from meshswarm.errors import Conflict
+from meshswarm.mesh import keys
+from meshswarm.mesh.keys import KeyPair
+from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeRole
+from meshswarm.settings import ClusterSection, PeerRow
+from meshswarm.store.topics.members import ImportMembers, NewMember
 
 if TYPE_CHECKING:
-    from meshswarm.cli.nodes.new_cluster import NewNode
     from meshswarm.client import Client
-    from meshswarm.mesh.keys import KeyPair
-    from meshswarm.settings import ClusterSection
 
 
 def add_node(
@@ -36,10 +49,6 @@ def add_node(
 
     Example: `meshswarm config add-node n4=10.0.0.4:4747 --out conf`
     """
-    from meshswarm.cli.contexts.connection import ask, cluster_used
-    from meshswarm.cli.nodes.new_cluster import NewNode, checked_peer, refuse_present
-    from meshswarm.mesh import keys
-
     name, _, address = node.partition("=")
     new = NewNode(name=name, address=address, config=out / f"{name}.toml", key=out / f"{name}.key")
     options = options_of(ctx, None)
@@ -55,19 +64,8 @@ def add_node(
     say(f"  meshswarm node start --config {new.config.name}")
 
 
-async def _add(
-    client: "Client", cluster: "ClusterSection", new: "NewNode", pair: "KeyPair"
-) -> None:
+async def _add(client: "Client", cluster: ClusterSection, new: NewNode, pair: KeyPair) -> None:
     """Write the files, then add the node to the cluster; remove the files if it is refused."""
-    from attrs import evolve
-
-    from meshswarm.cli.nodes.new_cluster import host_of, write_node
-    from meshswarm.errors import Conflict
-    from meshswarm.mesh import keys
-    from meshswarm.model.member import MemberRole
-    from meshswarm.model.node import NodeRole
-    from meshswarm.settings import PeerRow
-    from meshswarm.store.topics.members import ImportMembers, NewMember
 
     managers = [
         PeerRow(name=one.name, public_key=one.public_key, address=one.address)

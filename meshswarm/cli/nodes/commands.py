@@ -1,15 +1,24 @@
 """`meshswarm node`: run the node of this host, and manage all nodes."""
 
+import asyncio
+import gc
+import os
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.answers import Answer
+from meshswarm.cli.cluster import status_tables as cluster_status
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.dev.processes import die_with_parent
 from meshswarm.cli.nodes import members
 from meshswarm.cli.nodes.joining import join
+from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.pools import providers
 from meshswarm.cli.pools.commands import autoscale
 from meshswarm.cli.tasks.ps import Every, show_tasks
+from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Node, Nodes, ThisNode
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import (
@@ -21,14 +30,15 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.output import Listing, show, show_document
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.model.node import Availability
+from meshswarm.model.task import Task
 from meshswarm.reports.plain import plain
-
-if TYPE_CHECKING:
-    from meshswarm.answers import Answer
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.model.task import Task
-    from meshswarm.store.view import View
+from meshswarm.settings import load_settings
+from meshswarm.store.commands import UpdateNode
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True, help="Run a node; list, label, drain and pause the nodes.")
 
@@ -50,17 +60,10 @@ def start(
 
     Example: `meshswarm node start --config /etc/meshswarm/node.toml`
     """
-    import gc
-    import os
-
     gc.disable()  # objects made now live as long as the node, which enables it again
-    from meshswarm.cli.nodes.node_home import settings_file
     from meshswarm.node import lifecycle as node
-    from meshswarm.settings import load_settings
 
     if die_with is not None:
-        from meshswarm.cli.dev.processes import die_with_parent
-
         die_with_parent(die_with)
     raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
 
@@ -80,11 +83,8 @@ def ls(
 
     Example: `meshswarm node ls --filter label=disk=ssd -o json`
     """
-    from meshswarm.cli.cluster import status_tables as cluster_status
-    from meshswarm.cli.terminal import rows
-    from meshswarm.store.view import Table
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: Client, view: View) -> Listing:
         answers = await client.statuses()
         leader = cluster_status.leader_of(answers)
         return rows.nodes(view, leader.id if leader else None, cluster_status.votes_of(answers))
@@ -108,7 +108,7 @@ def ps(
     Example: `meshswarm node ps n1 --filter state=running`
     """
 
-    def choose(view: "View") -> "list[Task]":
+    def choose(view: View) -> list[Task]:
         return view.tasks_on(view.find_node(node).id)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
@@ -134,18 +134,13 @@ def update(
 
     Example: `meshswarm node update n1 --label-add disk=ssd --label-rm old`
     """
-    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.services.update import spec_edits
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.commands import UpdateNode
-    from meshswarm.store.view import Table
 
     options = options_of(ctx, output)
     if not label_add and not label_rm:
         raise typer.BadParameter("nothing to change", param_hint="--label-add, --label-rm")
 
-    async def change(client: "Client") -> str:
+    async def change(client: Client) -> str:
         found = (await client.read(Table.NODES)).find_node(node)
         labels = spec_edits.labelled(found.labels, label_add or (), label_rm or ())
         if labels == dict(found.labels):
@@ -167,11 +162,6 @@ def inspect(
 
     Example: `meshswarm node inspect n1 -o json`
     """
-    from meshswarm.cli.cluster import status_tables as cluster_status
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal import rows
-    from meshswarm.cli.terminal.output import show_document
-
     options = options_of(ctx, output, stale=stale)
     view, answers = ask(options, nodes_and_managers)
     leader = cluster_status.leader_of(answers)
@@ -257,11 +247,10 @@ def _set(
     drain_s: float,
     detach: bool,
     timeout_s: float,
-    output: "Format | None",
+    output: Format | None,
 ) -> None:
     from meshswarm.actions.nodes import set_availability
     from meshswarm.cli.terminal.progress import act
-    from meshswarm.model.node import Availability
 
     action = partial(
         set_availability, names=nodes, availability=Availability(word), drain_s=drain_s
@@ -270,11 +259,8 @@ def _set(
     act(options_of(ctx, output), partial(action, wait_s=wait_s), "meshswarm node ls")
 
 
-async def nodes_and_managers(client: "Client") -> "tuple[View, list[Answer]]":
+async def nodes_and_managers(client: Client) -> tuple[View, list[Answer]]:
     """Return the nodes with their tasks, and the status of each manager, read at the same time."""
-    import asyncio
-
-    from meshswarm.store.view import Table
 
     async with asyncio.TaskGroup() as group:
         view = group.create_task(

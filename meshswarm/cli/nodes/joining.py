@@ -1,9 +1,11 @@
 """`meshswarm cluster init` and `meshswarm node join`: make this host a member of a cluster."""
 
-from typing import TYPE_CHECKING, Annotated
+import os
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.nodes.new_cluster import write_node
 from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
 from meshswarm.cli.nodes.new_node_options import (
     Address,
@@ -13,10 +15,15 @@ from meshswarm.cli.nodes.new_node_options import (
     NoStart,
     Runtimes,
 )
+from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say
-
-if TYPE_CHECKING:
-    from meshswarm.model.joining import JoinAnswer
+from meshswarm.cli.terminal.pasted_argument import payload_of
+from meshswarm.cluster.members.join_token import token_in
+from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError
+from meshswarm.formats.pasted_line import JOIN_TOKEN
+from meshswarm.model.joining import JoinAnswer
+from meshswarm.node import joining
+from meshswarm.settings import ClusterSection, PeerRow, load_settings
 
 PATIENCE_S = 15.0
 """How long `node join` tries to reach the managers."""
@@ -39,8 +46,6 @@ def init(
 
     Example: `meshswarm cluster init`
     """
-    from meshswarm.cli.nodes.start_node import start_here
-
     place = place_of(name, config, data_dir, runtime)
     _refuse_second_node(place)
     address = address_of(address, must_be_free=not no_start)
@@ -76,22 +81,15 @@ def join(
 
     Example: `meshswarm node join msj1-AAAA...`
     """
-    from meshswarm.cli.nodes.start_node import start_here
-    from meshswarm.cli.terminal.pasted_argument import payload_of
-    from meshswarm.cluster.members.join_token import token_in
-    from meshswarm.errors import Denied, KeyRefused
-    from meshswarm.formats.pasted_line import JOIN_TOKEN
-    from meshswarm.node.joining import ask_to_join, own_keys
-
     asked = token_in(payload_of(token, JOIN_TOKEN))
     place = place_of(name, config, data_dir, runtime)
     _refuse_second_node(place)
     is_old_key = place.key.exists()
-    pair = own_keys(place.key)
+    pair = joining.own_keys(place.key)
     managers = [peer.address or "" for peer in asked.managers]
     address = address_of(address, managers, must_be_free=not no_start)
     try:
-        answer = ask_to_join(asked, pair, place.name, address, PATIENCE_S)
+        answer = joining.ask_to_join(asked, pair, place.name, address, PATIENCE_S)
     except Denied as error:
         if not is_old_key or not isinstance(error.__cause__, KeyRefused):
             raise
@@ -113,12 +111,8 @@ def join(
 
 def _refuse_second_node(place: Place) -> None:
     """Raise `Conflict` if these settings belong to a node already."""
-    import os
-
-    from meshswarm.errors import Conflict
     from meshswarm.node.roster_file import RosterFile
     from meshswarm.node.start import start_of
-    from meshswarm.settings import load_settings
 
     if place.config.exists():
         settings = load_settings(place.config, os.environ)
@@ -131,16 +125,13 @@ def _refuse_second_node(place: Place) -> None:
         )
 
 
-def write_member(place: Place, public_key: bytes, address: str, answer: "JoinAnswer") -> None:
+def write_member(place: Place, public_key: bytes, address: str, answer: JoinAnswer) -> None:
     """Write the settings of a node that has joined, and the managers that it knows.
 
     :raises MeshswarmError: if a file cannot be written.
     """
-    from meshswarm.cli.nodes.new_cluster import write_node
-    from meshswarm.errors import MeshswarmError
     from meshswarm.node.roster_file import RosterFile
     from meshswarm.node.start import StoredRoster, addresses_of
-    from meshswarm.settings import ClusterSection, PeerRow, load_settings
 
     roster = answer.roster
     own = PeerRow(name=place.name, public_key=public_key, address=address, role=roster.role)

@@ -1,12 +1,20 @@
 """`meshswarm node promote`, `demote`, `leave` and `rm`: change who belongs to the cluster."""
 
+import asyncio
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from attrs import evolve
 
+from meshswarm.calls.status_request import ask_each
+from meshswarm.cli.cluster.status_tables import votes_of
+from meshswarm.cli.contexts.connection import ask, context_for
+from meshswarm.cli.contexts.known_managers import doubt_managers
+from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     Format,
     NoWait,
@@ -16,15 +24,25 @@ from meshswarm.cli.terminal.options import (
     Timeout,
     options_of,
 )
+from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.control.nodes.kept_tasks import why_node_stays
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
+from meshswarm.ids import NodeId
+from meshswarm.mesh.links import Link
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.node.leave_request import ask_to_leave
+from meshswarm.settings import load_settings
+from meshswarm.store.commands import Command
+from meshswarm.store.handlers.members import is_one_of_the_lost
+from meshswarm.store.topics.members import RemoveMember, SetMemberRole
+from meshswarm.store.topics.nodes import ForgetNode
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.ids import NodeId
-    from meshswarm.mesh.links import Link
-    from meshswarm.model.node import NodeRole
-    from meshswarm.store.commands import Command
-    from meshswarm.store.view import View
-
     Settle = Callable[[Client, Sequence[NodeId]], Awaitable[None]]
     """Waits for a condition that the state does not show."""
 
@@ -101,11 +119,7 @@ def remove(
     """
     options = options_of(ctx, output)
 
-    def made(view: "View", name: str) -> "Command":
-        from meshswarm.store.handlers.members import is_one_of_the_lost
-        from meshswarm.store.topics.members import RemoveMember
-        from meshswarm.store.topics.nodes import ForgetNode
-
+    def made(view: View, name: str) -> Command:
         node_id = node_named(view, name)
         if node_id in view.members:
             is_lost = is_one_of_the_lost(view, node_id)
@@ -130,15 +144,8 @@ def leave(
 
     Example: `meshswarm node leave`
     """
-    import os
-
-    from meshswarm.cli.contexts.connection import context_for
-    from meshswarm.cli.nodes.node_home import settings_file
-    from meshswarm.node.leave_request import ask_to_leave
     from meshswarm.node.roster_file import RosterFile
     from meshswarm.node.start import start_of
-    from meshswarm.settings import load_settings
-    from meshswarm.store.topics.members import RemoveMember
 
     options = options_of(ctx, output)
     settings = load_settings(settings_file(config), os.environ)
@@ -163,13 +170,9 @@ def leave(
 def _set_role(
     options: Options, nodes: Sequence[str], word: str, detach: bool, timeout_s: float
 ) -> None:
-    from meshswarm.errors import Conflict
-    from meshswarm.model.node import NodeRole
-    from meshswarm.store.topics.members import SetMemberRole
-
     role = NodeRole(word)
 
-    def made(view: "View", name: str) -> "Command":
+    def made(view: View, name: str) -> Command:
         node_id = node_named(view, name)
         member = view.members.get(node_id)
         if role is NodeRole.MANAGER and member is not None and not member.address:
@@ -192,12 +195,8 @@ def _set_role(
     )
 
 
-async def _refuse_unreached(client: "Client", nodes: Sequence[str]) -> None:
+async def _refuse_unreached(client: Client, nodes: Sequence[str]) -> None:
     """Raise `Unavailable` if a manager does not reach one of these nodes, although it is up."""
-    from meshswarm.errors import Unavailable
-    from meshswarm.model.node import NodeState
-    from meshswarm.store.view import Table
-
     view = await client.read(Table.NODES, Table.MEMBERS)
     for name in nodes:
         node_id = node_named(view, name)
@@ -217,16 +216,13 @@ async def _refuse_unreached(client: "Client", nodes: Sequence[str]) -> None:
             )
 
 
-async def _unreached(client: "Client", node_id: "NodeId") -> "list[tuple[str, str]]":
+async def _unreached(client: Client, node_id: NodeId) -> list[tuple[str, str]]:
     """Return the managers that do not reach a node at its address, with their reasons.
 
     Managers that do not answer, or are of an earlier release, are left out.
     """
-    from meshswarm.calls.status_request import ask_each
-    from meshswarm.errors import MeshswarmError
-    from meshswarm.mesh.peers import Lane
 
-    async def ask(link: "Link") -> "tuple[str, str] | None":
+    async def ask(link: Link) -> tuple[str, str] | None:
         if link.peer.id == node_id:
             return None
         try:
@@ -238,11 +234,8 @@ async def _unreached(client: "Client", node_id: "NodeId") -> "list[tuple[str, st
     return [answer for answer in await ask_each(client.links, ask) if answer is not None]
 
 
-async def _until_voting(client: "Client", nodes: "Sequence[NodeId]") -> None:
+async def _until_voting(client: Client, nodes: Sequence[NodeId]) -> None:
     """Return once the leader counts the votes of these managers."""
-    import asyncio
-
-    from meshswarm.cli.cluster.status_tables import votes_of
 
     while True:
         votes = votes_of(await client.statuses())
@@ -251,13 +244,11 @@ async def _until_voting(client: "Client", nodes: "Sequence[NodeId]") -> None:
         await asyncio.sleep(LOOK_S)
 
 
-def node_named(view: "View", text: str) -> "NodeId":
+def node_named(view: View, text: str) -> NodeId:
     """Return the id of the node with this name or id, registered or not. Clients are no nodes.
 
     :raises NotFound: if there is none.
     """
-    from meshswarm.model.member import MemberRole
-
     named = [
         one.id
         for one in view.members.values()
@@ -266,13 +257,13 @@ def node_named(view: "View", text: str) -> "NodeId":
     return named[0] if named and text not in view.node_ids else view.find_node(text).id
 
 
-def has_role(view: "View", node_id: "NodeId", role: "NodeRole") -> bool:
+def has_role(view: View, node_id: NodeId, role: NodeRole) -> bool:
     """Return whether the node has started again in this role."""
     node = view.nodes.get(node_id)
     return node is not None and node.role is role
 
 
-def is_gone(view: "View", node_id: "NodeId") -> bool:
+def is_gone(view: View, node_id: NodeId) -> bool:
     """Return whether the node is no member any more."""
     member = view.members.get(node_id)
     return member.is_removed if member is not None else node_id not in view.nodes
@@ -281,8 +272,8 @@ def is_gone(view: "View", node_id: "NodeId") -> bool:
 def _carry_out(
     options: Options,
     nodes: Sequence[str],
-    make: "Callable[[View, str], Command]",
-    is_done: "Callable[[View, NodeId], bool]",
+    make: Callable[[View, str], Command],
+    is_done: Callable[[View, NodeId], bool],
     detach: bool,
     timeout_s: float,
     settle: "Settle | None" = None,
@@ -292,10 +283,8 @@ def _carry_out(
 
     `check` comes before anything is proposed.
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.contexts.known_managers import doubt_managers
 
-    async def work(client: "Client") -> list[tuple[str, str]]:
+    async def work(client: Client) -> list[tuple[str, str]]:
         if check is not None:
             await check(client)
         return await _change(client, nodes, make, is_done, detach, timeout_s, settle)
@@ -307,30 +296,21 @@ def _carry_out(
 
 def _show(options: Options, done: Sequence[tuple[str, str]], *, is_complete: bool) -> None:
     """Print the effects. Programs get the store's words, whether or not the command waited."""
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-
     if is_complete and options.format in (Format.TABLE, Format.WIDE):
         done = [(name, COMPLETED.get(effect, effect)) for name, effect in done]
     show(options, effects(done))
 
 
 async def _change(
-    client: "Client",
+    client: Client,
     nodes: Sequence[str],
-    make: "Callable[[View, str], Command]",
-    is_done: "Callable[[View, NodeId], bool]",
+    make: Callable[[View, str], Command],
+    is_done: Callable[[View, NodeId], bool],
     detach: bool,
     timeout_s: float,
     settle: "Settle | None",
 ) -> list[tuple[str, str]]:
-    import asyncio
-
     from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.control.nodes.kept_tasks import why_node_stays
-    from meshswarm.errors import MeshswarmError, WaitTimedOut
-    from meshswarm.store.view import Table
 
     tables = (Table.NODES, Table.MEMBERS)
     view = await client.read(*TABLES, Table.MEMBERS)
@@ -369,9 +349,6 @@ async def _change(
 
 def _tell_kept(reasons: Sequence[str], detach: bool) -> None:
     """Warn of tasks whose data keeps a node, or raise an error in place of a wait without end."""
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.errors import MeshswarmError
-
     if reasons and not detach:
         raise MeshswarmError(
             "the removal has begun, but it waits for you to move data",

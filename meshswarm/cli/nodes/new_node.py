@@ -1,18 +1,26 @@
 """Prepare a new node on this host: its name, places and address, and the files of a first node."""
 
+import errno
 import shlex
 import socket
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import typer
-from attrs import frozen
+from attrs import evolve, frozen
 
+from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, user_context
+from meshswarm.cli.nodes import node_home
+from meshswarm.cli.nodes.new_cluster import NewNode, listen_address, write_cluster
 from meshswarm.cli.terminal.messages import say
-
-if TYPE_CHECKING:
-    from meshswarm.cli.nodes.new_cluster import NewNode
+from meshswarm.cluster.members.first_tokens import save
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.mesh import keys
+from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.node import NodeRole
+from meshswarm.model.service import RuntimeKind
+from meshswarm.settings import load_settings
 
 FIRST_TOKENS_S = 86_400.0
 """How long the tokens of a new cluster are valid."""
@@ -39,11 +47,8 @@ class Place:
         """Return the path of the client context that belongs to the first node of a cluster."""
         return self.config.with_name("client.toml")
 
-    def node(self, address: str) -> "NewNode":
+    def node(self, address: str) -> NewNode:
         """Return the node whose files are to be written here."""
-        from meshswarm.cli.nodes.new_cluster import NewNode
-        from meshswarm.model.service import RuntimeKind
-
         return NewNode(
             name=self.name,
             config=self.config,
@@ -58,9 +63,6 @@ def place_of(
     name: str | None, config: Path | None, data_dir: Path | None, runtimes: Sequence[str] | None
 ) -> Place:
     """Return the place of a new node, with this host's defaults."""
-    from meshswarm.cli.nodes import node_home
-    from meshswarm.model.service import RuntimeKind
-
     kinds = [kind.value for kind in RuntimeKind]
     for runtime in runtimes or ():
         if runtime not in kinds:  # refused before a cluster lets this host in
@@ -84,9 +86,6 @@ def address_of(address: str | None, towards: Sequence[str] = (), *, must_be_free
     :raises Invalid: if this host has no such address.
     :raises Conflict: if the port `must_be_free`, and another process listens on it.
     """
-    from meshswarm.cli.nodes import node_home
-    from meshswarm.errors import Invalid
-
     host = address or node_home.own_address(towards)
     if host is None:
         raise Invalid(
@@ -110,10 +109,6 @@ def _with_port(host: str, port: int) -> str:
 
 def _refuse_taken_port(address: str) -> None:
     """Raise `Conflict` if another process listens on the port of this new node's address."""
-    import errno
-
-    from meshswarm.cli.nodes.new_cluster import listen_address
-    from meshswarm.errors import Conflict
 
     host, _, port = listen_address(address).rpartition(":")
     if not port.isdigit() or int(port) > PORT_MAX:
@@ -135,9 +130,6 @@ def write_first(place: Place, address: str, cluster: str) -> list[Path]:
 
     :raises Conflict: if one of them exists.
     """
-    from attrs import evolve
-
-    from meshswarm.cli.nodes.new_cluster import write_cluster
 
     first = evolve(place.node(address), expects_data=True)
     key = place.client.with_suffix(".key")
@@ -146,8 +138,6 @@ def write_first(place: Place, address: str, cluster: str) -> list[Path]:
 
 def _tell_context(client: Path) -> None:
     """Say how to use a client context that commands do not find by themselves."""
-    from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, user_context
-
     file = client.absolute()
     if file not in (user_context().absolute(), SYSTEM_CONTEXT):
         say("")
@@ -157,13 +147,6 @@ def _tell_context(client: Path) -> None:
 
 def add_first_tokens(place: Place, address: str, cluster: str) -> None:
     """Keep tokens for the first start of a new cluster's first node, and print how to use them."""
-    from meshswarm.cluster.members.first_tokens import save
-    from meshswarm.cluster.members.join_token import JoinToken
-    from meshswarm.mesh import keys
-    from meshswarm.mesh.peers import Peer, PeerRole
-    from meshswarm.model.node import NodeRole
-    from meshswarm.settings import load_settings
-
     public_key = keys.load(place.key).public
     own = Peer(name=place.name, role=PeerRole.MANAGER, public_key=public_key, address=address)
     tokens = {role: JoinToken.new([own]) for role in NodeRole}

@@ -1,19 +1,22 @@
 """`meshswarm rebalance`: move tasks to nodes that joined or returned."""
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.output import Column, Listing, show
+from meshswarm.control.scheduling.rebalance import Shift, plan
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.commands import MoveTasks
+from meshswarm.store.view import View
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from meshswarm.cli.terminal.options import Options
-    from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
-    from meshswarm.control.scheduling.rebalance import Shift
-    from meshswarm.store.view import View
 
 
 def rebalance(
@@ -33,9 +36,6 @@ def rebalance(
 
     Example: `meshswarm rebalance --plan`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.messages import say
-
     options = options_of(ctx, output)
 
     async def work(client: "Client") -> None:
@@ -49,16 +49,10 @@ def rebalance(
 
 
 async def _rebalance(
-    client: "Client", options: "Options", *, only_plan: bool, detach: bool, timeout_s: float
+    client: "Client", options: Options, *, only_plan: bool, detach: bool, timeout_s: float
 ) -> None:
-    from meshswarm.actions.waiting.slots import Goal
     from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.cli.terminal.output import show
     from meshswarm.cli.terminal.progress import wait
-    from meshswarm.control.scheduling.rebalance import plan
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.commands import MoveTasks
 
     view = await client.read(*TABLES)
     shifts = plan(view, now_ms())
@@ -73,9 +67,7 @@ async def _rebalance(
         await wait(client, options, Goal(moved=frozenset(moved), now_ms=now_ms()), timeout_s)
 
 
-def _listing(view: "View", shifts: "Sequence[Shift]") -> "Listing":
-    from meshswarm.cli.terminal.output import Column, Listing
-
+def _listing(view: View, shifts: Sequence[Shift]) -> Listing:
     return Listing(
         columns=(
             Column("TASK", "name", is_kept=True),

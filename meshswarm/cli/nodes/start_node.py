@@ -8,6 +8,7 @@ from pathlib import Path
 
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
+from meshswarm.settings import load_settings
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists while systemd manages the host (sd_booted(3))."""
@@ -31,7 +32,6 @@ def start_here(config: Path, *, no_start: bool) -> None:
     else:
         say(f"The node runs here until you press Ctrl-C. Later, start it with: {command}")
         from meshswarm.node import lifecycle as node
-        from meshswarm.settings import load_settings
 
         raise SystemExit(node.run(load_settings(config, os.environ)))
 

@@ -4,13 +4,22 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.pools import rows
 from meshswarm.cli.terminal.options import Options, Output, options_of
+from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.errors import NotFound
+from meshswarm.features.pools.decide.steps import TABLES
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.lookups.names import meant
+from meshswarm.store.outcome import Outcome
+from meshswarm.store.topics.pools import PutPool, RemovePool
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from meshswarm.cli.pools.settings import Flags
     from meshswarm.client import Client
-    from meshswarm.store.outcome import Outcome
-    from meshswarm.store.view import View
 
 Name = Annotated[
     str | None,
@@ -153,14 +162,9 @@ def autoscale(
 
 def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: bool) -> None:
     """Create or change the pool; without flags, delete it."""
-    from meshswarm.cli.contexts.connection import ask
     from meshswarm.cli.pools.settings import spec_of
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.topics.pools import PutPool, RemovePool
-    from meshswarm.store.view import Table
 
-    async def change(client: "Client") -> "Outcome":
+    async def change(client: "Client") -> Outcome:
         if flags is None:
             return await client.propose(RemovePool(name=name, keeps_nodes=keeps_nodes))
         pool = (await client.read(Table.NODE_POOLS)).node_pools.get(name)
@@ -171,16 +175,7 @@ def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: 
 
 
 def _show(options: Options, name: str | None) -> None:
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.pools import rows
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.errors import NotFound
-    from meshswarm.features.pools.decide.steps import TABLES
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.lookups.names import meant
-    from meshswarm.store.view import Table
-
-    async def read(client: "Client") -> "View":
+    async def read(client: "Client") -> View:
         await client.read(Table.NODE_POOLS)  # by itself, a hidden table is refused
         return await client.read(*TABLES)
 

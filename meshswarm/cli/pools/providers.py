@@ -4,12 +4,14 @@ import json
 import sys
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-if TYPE_CHECKING:
-    from meshswarm.cli.pools.requests import Hosts
+from meshswarm.cli.pools.container_hosts import ContainerHosts
+from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, Hosts, request_in
+from meshswarm.cli.terminal.messages import say
+from meshswarm.errors import MeshswarmError
 
 app = typer.Typer(no_args_is_help=True, help="Add and remove hosts for `node autoscale`.")
 
@@ -78,17 +80,11 @@ def docker(
 
     Example: `meshswarm node provider docker --image meshswarm:1 --host ssh://big-host list`
     """
-    from meshswarm.cli.pools.container_hosts import ContainerHosts
-
     _serve(verb, ContainerHosts(image, host, run_options or ()))
 
 
-def _serve(verb: Word, hosts: "Hosts") -> None:
+def _serve(verb: Word, hosts: Hosts) -> None:
     """Carry out the request. An error is one line, since the leader reports only the last one."""
-    from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, request_in
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.errors import MeshswarmError
-
     try:
         typed = b"" if sys.stdin.isatty() else sys.stdin.buffer.read(MAX_REQUEST_BYTES)
         request = request_in(typed, verb.value)

@@ -1,19 +1,24 @@
 """`meshswarm registry login|logout|ls`: manage the logins with which nodes pull images."""
 
 import sys
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.actions.registries.logins import check_login, store_login
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.registries.rows import logins
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.model.registry import Credentials
-    from meshswarm.store.outcome import Outcome
-    from meshswarm.store.view import View
+from meshswarm.cli.terminal.output import Listing, show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.model.registry import Credentials, host_of
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
+from meshswarm.store.outcome import Outcome
+from meshswarm.store.topics.registries import RemoveRegistryLogin
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -53,16 +58,10 @@ def login(
 
     Example: `meshswarm registry login ghcr.io --username ada`
     """
-    from meshswarm.actions.registries.logins import check_login, store_login
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.model.registry import host_of
-
     options, host = options_of(ctx, output), host_of(host)
     credentials = _credentials(username, password_stdin)
 
-    async def put(client: "Client") -> "Outcome":
+    async def put(client: Client) -> Outcome:
         if not no_check:
             await check_login(client, host, credentials)
         return await store_login(client, host, credentials)
@@ -70,10 +69,7 @@ def login(
     show(options, effects(ask(options, put).effects))
 
 
-def _credentials(username: str | None, password_stdin: bool) -> "Credentials":
-    from meshswarm.model.registry import Credentials
-    from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
-
+def _credentials(username: str | None, password_stdin: bool) -> Credentials:
     if password_stdin:
         if not username:
             raise typer.BadParameter("--password-stdin needs --username")
@@ -101,12 +97,6 @@ def logout(ctx: typer.Context, host: Host, output: Output = None) -> None:
 
     Example: `meshswarm registry logout ghcr.io`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.model.registry import host_of
-    from meshswarm.store.topics.registries import RemoveRegistryLogin
-
     options, command = options_of(ctx, output), RemoveRegistryLogin(host=host_of(host))
     show(options, effects(ask(options, lambda client: client.propose(command)).effects))
 
@@ -123,11 +113,8 @@ def ls(
 
     Example: `meshswarm registry ls`
     """
-    from meshswarm.cli.registries.rows import logins
-    from meshswarm.pacing.wall_clock import now_ms
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return logins(view, now_ms())
 
     tables = (Table.REGISTRY_LOGINS,)

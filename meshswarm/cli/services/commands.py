@@ -1,12 +1,14 @@
 """`meshswarm service`: list, change, scale and remove services, and show their logs."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from meshswarm.actions.services import verbs
+from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.autoscale.command import autoscale
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.events import commands as events
 from meshswarm.cli.logs.options import (
     LogFollow,
@@ -16,20 +18,20 @@ from meshswarm.cli.logs.options import (
     LogUntil,
     request_of,
 )
+from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.tasks.ps import Every, show_tasks
+from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.complete import complete_service, complete_task
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.pair_arguments import split_count
 from meshswarm.cli.terminal.progress import act
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.model.task import Task
-    from meshswarm.store.view import View
+from meshswarm.client import Client
+from meshswarm.model.task import Task
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True, help="List, update, scale and remove services.")
 
@@ -46,10 +48,8 @@ def ls(
 
     Example: `meshswarm service ls --filter stack=shop -o json`
     """
-    from meshswarm.cli.terminal import rows
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return rows.services(view)
 
     tables = (Table.NODES, Table.SERVICES, Table.TASKS, Table.ROLLOUTS, Table.RUNS)
@@ -71,7 +71,7 @@ def ps(
     Example: `meshswarm service ps shop_web --filter state=failed -o wide`
     """
 
-    def choose(view: "View") -> "list[Task]":
+    def choose(view: View) -> list[Task]:
         return view.tasks_of(view.find_service(service).id)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
@@ -83,11 +83,6 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
 
     Example: `meshswarm service inspect shop_web -o json`
     """
-    from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal import rows
-    from meshswarm.cli.terminal.output import show_document
-
     options = options_of(ctx, output)
     view = ask(options, lambda client: client.read(*TABLES))
     found = view.find_service(service)
@@ -119,9 +114,6 @@ def logs(
 
     Example: `meshswarm service logs shop_web -f --tail 20 --since 10m`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.logs.stream import print_logs
-
     options = options_of(ctx, output, stale=stale)
     request = request_of(targets, follow, tail, since, until, timestamps)
     ask(options, lambda client: print_logs(client, options, request))

@@ -6,20 +6,27 @@ from typing import TYPE_CHECKING, Any, cast
 
 import typer
 
+from meshswarm.actions.checks.network_warnings import service_warnings
+from meshswarm.actions.waiting.crash_output import last_lines
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.arguments import ServiceOrJob
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
+from meshswarm.cli.terminal.output import show_document
+from meshswarm.client import Client
+from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
+from meshswarm.control.explain.why import why as explain
+from meshswarm.control.explain.why_job import JobReport, why_job
 from meshswarm.formats.wording import age
+from meshswarm.ids import TaskId
+from meshswarm.model.service import Service
+from meshswarm.model.task import TaskState
+from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.plain import plain
+from meshswarm.store.view import View
 
 if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
-    from meshswarm.control.explain.why_job import JobReport
-    from meshswarm.ids import TaskId
-    from meshswarm.model.service import Service
-    from meshswarm.store.view import View
-
     LastLines = dict[TaskId, list[str]]
 
 MAX_READ = 3
@@ -44,17 +51,11 @@ def why(
 
     Example: `meshswarm why shop_web`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show_document
-    from meshswarm.control.explain.why import why as explain
-    from meshswarm.control.explain.why_job import why_job
-    from meshswarm.reports.plain import plain
-
     options = options_of(ctx, output, stale=stale)
     moment, is_read = now_ms(), options.format in (Format.TABLE, Format.WIDE)
 
     async def look(
-        client: "Client",
+        client: Client,
     ) -> "tuple[View, JobReport | None, WhyReport | None, LastLines]":
         view = await client.read()
         job = view.job_named(service)
@@ -81,23 +82,16 @@ def why(
         print("\n".join(lines))
 
 
-def traffic_document(view: "View", service: "Service") -> dict[str, Any]:
+def traffic_document(view: View, service: Service) -> dict[str, Any]:
     """Return where the service's traffic goes, in sentences and for each task."""
-    from meshswarm.actions.checks.network_warnings import service_warnings
-    from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
-    from meshswarm.reports.plain import plain
-
     return {
         "traffic": [*traffic_sentences(view, service), *service_warnings(view, service)[:MAX_TOLD]],
         "endpoints": plain(endpoint_reports(view, service.id)),
     }
 
 
-async def _crashes(client: "Client", report: "WhyReport") -> "LastLines":
+async def _crashes(client: Client, report: WhyReport) -> "LastLines":
     """Return, for the first few slots, the last lines of the task that failed last."""
-    from meshswarm.actions.waiting.crash_output import last_lines
-    from meshswarm.model.task import TaskState
-
     found: LastLines = {}
     for slot in report.slots:
         if slot.exits and slot.exits[0].state is TaskState.FAILED and len(found) < MAX_READ:
@@ -108,7 +102,7 @@ async def _crashes(client: "Client", report: "WhyReport") -> "LastLines":
     return found
 
 
-def in_lines(report: "WhyReport", moment_ms: int, written: "LastLines") -> Iterator[str]:
+def in_lines(report: WhyReport, moment_ms: int, written: "LastLines") -> Iterator[str]:
     """Yield the report as people read it."""
     yield from report.summary
     for slot in report.slots[:MAX_TOLD]:
@@ -127,7 +121,7 @@ def in_lines(report: "WhyReport", moment_ms: int, written: "LastLines") -> Itera
         yield f"{more} more are not well; all of them: meshswarm why {report.service} -o json"
 
 
-def _history(slot: "SlotReport", moment_ms: int, written: "LastLines") -> Iterator[str]:
+def _history(slot: SlotReport, moment_ms: int, written: "LastLines") -> Iterator[str]:
     """Yield a line for each ended task of the slot.
 
     Consecutive tasks that ended in the same way share a line, which counts them.
@@ -140,11 +134,11 @@ def _history(slot: "SlotReport", moment_ms: int, written: "LastLines") -> Iterat
         yield from (f"    | {line}" for line in written.get(ends[0].task_id, ()))
 
 
-def _name(report: "WhyReport", slot: "SlotReport") -> str:
+def _name(report: WhyReport, slot: SlotReport) -> str:
     return f"{report.service}.{slot.slot or slot.node}"
 
 
-def _ended(end: "Exit", times: int, moment_ms: int) -> str:
+def _ended(end: Exit, times: int, moment_ms: int) -> str:
     said = end.message or end.reason.value
     is_mentioned = end.exit_code is None or f"exit code {end.exit_code}" in said
     code = "" if is_mentioned else f" with exit code {end.exit_code}"

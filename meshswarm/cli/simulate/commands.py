@@ -2,22 +2,34 @@
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import evolve
 
 from meshswarm.actions.simulation import question_of, state_and_managers
+from meshswarm.actions.stacks.project import load_stack
+from meshswarm.cli.autoscale.load_file import assumptions, check_services, load_changes
+from meshswarm.cli.autoscale.status import verdicts_of
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.simulate import output as simulate_output
+from meshswarm.cli.simulate.output import folded
 from meshswarm.cli.terminal.complete import complete_node
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import WHOLE, show, show_document, terminal_width
 from meshswarm.cli.terminal.pair_arguments import split_count
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.forecast.forecast import Question
-    from meshswarm.forecast.imported_cluster import Assumptions
-    from meshswarm.forecast.load_forecast import Load, LoadChange
-    from meshswarm.store.view import View
+from meshswarm.client import Client
+from meshswarm.compose.attributes.parse_text import duration
+from meshswarm.compose.diagnostics import Unfit
+from meshswarm.errors import Denied
+from meshswarm.forecast.forecast import Question, forecast
+from meshswarm.forecast.imported_cluster import Assumptions
+from meshswarm.forecast.load_forecast import Load, LoadChange
+from meshswarm.forecast.pool_forecast import assumed_providers
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.apply import apply_command
+from meshswarm.store.view import Table, View
 
 Nodes = list[str] | None
 
@@ -112,11 +124,6 @@ def simulate(
 
     Example: `meshswarm simulate --kill n2 --for 10m`
     """
-    from meshswarm.actions.stacks.project import load_stack
-    from meshswarm.cli.autoscale.load_file import load_changes
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.forecast.pool_forecast import assumed_providers
-
     options = options_of(ctx, output)
     if more and not kill:
         raise typer.BadParameter(
@@ -148,15 +155,9 @@ def simulate(
 
 
 def _load(
-    options: Options, view: "View", question: "Question", changes: "tuple[LoadChange, ...]"
-) -> "Load":
+    options: Options, view: View, question: Question, changes: tuple[LoadChange, ...]
+) -> Load:
     """Return the load with the leader's present measures, after saying what it lacks."""
-    from meshswarm.cli.autoscale.load_file import assumptions, check_services
-    from meshswarm.cli.autoscale.status import verdicts_of
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.forecast.load_forecast import Load
-    from meshswarm.store.apply import apply_command
-
     ids = [service.id for service in view.services.values() if service.spec.autoscale]
     for command in question.commands:  # a deploy may add autoscaled services
         applied = apply_command(view, command)
@@ -170,18 +171,11 @@ def _load(
 
 
 def _say(options: Options, sentences: Iterable[str]) -> None:
-    from meshswarm.cli.simulate.output import folded
-    from meshswarm.cli.terminal.messages import say
-    from meshswarm.cli.terminal.output import WHOLE, terminal_width
-
     for sentence in sentences:
         say(folded(sentence, terminal_width(options) or WHOLE))
 
 
-async def _sees_pools(client: "Client") -> bool:
-    from meshswarm.errors import Denied
-    from meshswarm.store.view import Table
-
+async def _sees_pools(client: Client) -> bool:
     try:
         await client.read(Table.NODE_POOLS)
     except Denied:
@@ -189,13 +183,7 @@ async def _sees_pools(client: "Client") -> bool:
     return True
 
 
-def _show(options: Options, view: "View", question: "Question") -> None:
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.simulate import output as simulate_output
-    from meshswarm.cli.terminal.output import WHOLE, show, show_document, terminal_width
-    from meshswarm.forecast.forecast import forecast
-    from meshswarm.pacing.wall_clock import now_ms
-
+def _show(options: Options, view: View, question: Question) -> None:
     found = forecast(view, question, now_ms())
     lacks_room = any(down.refusals for one in found.services for down in one.down)
     if lacks_room and not view.node_pools and not ask(options, _sees_pools):
@@ -220,17 +208,12 @@ def _show(options: Options, view: "View", question: "Question") -> None:
                 print(simulate_output.folded(line, width))
 
 
-def _assumed(start: str, healthy: str | None) -> "Assumptions":
-    from meshswarm.forecast.imported_cluster import Assumptions
-
+def _assumed(start: str, healthy: str | None) -> Assumptions:
     healthy_ms = None if healthy is None else _ms(healthy, "--healthy")
     return Assumptions(start_ms=_ms(start, "--start"), healthy_ms=healthy_ms)
 
 
 def _ms(text: str, option: str, *, least: int = 0) -> int:
-    from meshswarm.compose.attributes.parse_text import duration
-    from meshswarm.compose.diagnostics import Unfit
-
     try:
         ms = round(1_000 * duration(text))
     except Unfit as error:

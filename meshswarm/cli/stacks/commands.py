@@ -1,11 +1,11 @@
 """`meshswarm stack`: list and remove stacks, and show their tasks and logs."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 import typer
 
 from meshswarm.actions.services import verbs
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import (
     LogFollow,
     LogSince,
@@ -14,18 +14,19 @@ from meshswarm.cli.logs.options import (
     LogUntil,
     request_of,
 )
+from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
+from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Stack, Stacks
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
+from meshswarm.cli.terminal.output import Listing
 from meshswarm.cli.terminal.progress import act
-
-if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
-    from meshswarm.client import Client
-    from meshswarm.model.task import Task
-    from meshswarm.store.view import View
+from meshswarm.client import Client
+from meshswarm.errors import NotFound
+from meshswarm.model.task import Task
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(
     no_args_is_help=True, help="List and remove stacks, and show their tasks and logs."
@@ -44,10 +45,8 @@ def ls(
 
     Example: `meshswarm stack ls -o json`
     """
-    from meshswarm.cli.terminal import rows
-    from meshswarm.store.view import Table
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: Client, view: View) -> Listing:
         return rows.stacks(view)
 
     tables = (
@@ -76,7 +75,7 @@ def ps(
     Example: `meshswarm stack ps shop --filter node=n1 -o wide`
     """
 
-    def choose(view: "View") -> "list[Task]":
+    def choose(view: View) -> list[Task]:
         return tasks_of_stack(view, stack)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
@@ -97,14 +96,9 @@ def logs(
 
     Example: `meshswarm stack logs shop --since 5m`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.logs.stream import print_logs
-    from meshswarm.errors import NotFound
-    from meshswarm.store.view import Table
-
     options = options_of(ctx, output)
 
-    async def run(client: "Client") -> None:
+    async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES)
         if stack not in view.stacks:
             raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")

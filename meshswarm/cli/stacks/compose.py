@@ -8,6 +8,11 @@ from meshswarm.actions.stacks.project import find_project, read
 from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, show, show_document
+from meshswarm.compose.attributes.reference import rows_for
+from meshswarm.compose.diagnostics import Report
+from meshswarm.compose.load import check, resolved
+from meshswarm.compose.resolved.canonical import config_of, for_json
 
 app = typer.Typer(
     no_args_is_help=True, help="Resolve Compose files; list the supported attributes."
@@ -31,11 +36,6 @@ def config(
 
     Example: `meshswarm compose config`
     """
-    from meshswarm.cli.terminal.output import show_document
-    from meshswarm.compose.diagnostics import Report
-    from meshswarm.compose.load import check, resolved
-    from meshswarm.compose.resolved.canonical import config_of, for_json
-
     options = options_of(ctx, output)
     project = find_project(file, files, name, profiles, env_files)
     report = Report(project.files[0].shown, is_for_run=False)
@@ -72,9 +72,6 @@ def support(
 
     Example: `meshswarm compose support healthcheck`
     """
-    from meshswarm.cli.terminal.output import Column, Listing, show
-    from meshswarm.compose.attributes.reference import rows_for
-
     columns = (
         Column("ATTRIBUTE", "attribute", is_kept=True),
         Column("SUPPORT", "support", is_kept=True),

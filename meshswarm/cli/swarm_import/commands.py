@@ -5,8 +5,12 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.agent.runtimes.docker.swarm_reading import read_swarm
+from meshswarm.cli.swarm_import.files import TODO, files_of
 from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.whole_file import check_target, written
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.builds.agent.client_engine import use_docker_context
 from meshswarm.formats.wording import count
 
 app = typer.Typer(no_args_is_help=True, help="Write Compose files for what another system runs.")
@@ -41,11 +45,6 @@ def swarm(
 
     Example: `meshswarm import swarm ./stacks`
     """
-    from meshswarm.agent.runtimes.docker.swarm_reading import read_swarm
-    from meshswarm.cli.swarm_import.files import TODO, files_of
-    from meshswarm.cli.terminal.whole_file import check_target, written
-    from meshswarm.features.builds.agent.client_engine import use_docker_context
-
     if not host:
         use_docker_context()
     objects = read_swarm(host)

@@ -1,24 +1,28 @@
 """`meshswarm cp`: copy files to and from a task, as a tar archive that is never whole in memory."""
 
+import asyncio
 import os
 import shlex
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from attrs import frozen
 
+from meshswarm.calls.remote_pipe import RemotePipe
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.tasks.archives import Reader, Writer, pack, unpack
+from meshswarm.cli.tasks.node_answer import pipe_to
+from meshswarm.cli.tasks.task_selector import running_task
 from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
-from meshswarm.errors import Invalid
+from meshswarm.client import Client
+from meshswarm.errors import Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import count as counted
-
-if TYPE_CHECKING:
-    from meshswarm.calls.remote_pipe import RemotePipe
-    from meshswarm.client import Client
-    from meshswarm.model.task import Task
-    from meshswarm.store.view import View
+from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.model.task import Task
+from meshswarm.store.view import Table, View
 
 
 @frozen
@@ -87,9 +91,6 @@ def cp(
 
     Example: `meshswarm cp shop_web.1:/etc/nginx ./nginx`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.errors import NotFound
-
     options = options_of(ctx)
     there, here = parse(source), parse(destination)
     if (there.target is None) == (here.target is None):
@@ -113,12 +114,7 @@ def cp(
         say(f"{counted(count, 'file')} copied to {here.target}:{path}")
 
 
-async def _fetch(client: "Client", there: Place, parent: Path, name: str) -> int:
-    import asyncio
-
-    from meshswarm.cli.tasks.archives import Reader, unpack
-    from meshswarm.cli.tasks.node_answer import pipe_to
-    from meshswarm.model.pipe import PipeKind, PipeRequest
+async def _fetch(client: Client, there: Place, parent: Path, name: str) -> int:
 
     view, task = await _task_of(client, there)
     async with pipe_to(
@@ -130,13 +126,8 @@ async def _fetch(client: "Client", there: Place, parent: Path, name: str) -> int
     return count
 
 
-async def _bring(client: "Client", local: Path, name: str, there: Place) -> tuple[int, str]:
+async def _bring(client: Client, local: Path, name: str, there: Place) -> tuple[int, str]:
     """Copy files to the task, and return their number and the path of the copy."""
-    import asyncio
-
-    from meshswarm.cli.tasks.archives import Writer, pack
-    from meshswarm.cli.tasks.node_answer import pipe_to
-    from meshswarm.model.pipe import PipeKind, PipeRequest
 
     view, task = await _task_of(client, there)
     async with pipe_to(
@@ -154,18 +145,13 @@ async def _bring(client: "Client", local: Path, name: str, there: Place) -> tupl
     return packing.result(), str(PurePosixPath(directory) / name)
 
 
-async def _task_of(client: "Client", place: Place) -> "tuple[View, Task]":
-    from meshswarm.cli.tasks.task_selector import running_task
-    from meshswarm.store.view import Table
-
+async def _task_of(client: Client, place: Place) -> tuple[View, Task]:
     view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
     return view, running_task(view, place.target or "")
 
 
-async def _finished(pipe: "RemotePipe", said: bytearray, path: str) -> str:
+async def _finished(pipe: RemotePipe, said: bytearray, path: str) -> str:
     """Return the output on stdout until the end, and raise the error that the other end reports."""
-    from meshswarm.errors import MeshswarmError
-
     came = bytearray()
     while pipe.exit_code is None and (output := await pipe.read()) is not None:
         (said if output.stream == "stderr" else came).extend(output.data)

@@ -1,17 +1,23 @@
 """`meshswarm exec`: run a command beside a task, as if it ran in this terminal."""
 
+import asyncio
+import sys
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.calls.remote_pipe import RemotePipe
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.tasks.node_answer import pipe_to
+from meshswarm.cli.tasks.task_selector import label, running_task
+from meshswarm.cli.terminal import local_terminal as terminal
 from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of
-
-if TYPE_CHECKING:
-    from meshswarm.calls.remote_pipe import RemotePipe
-    from meshswarm.client import Client
+from meshswarm.client import Client
+from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.store.view import Table
 
 
 def exec_(
@@ -44,9 +50,6 @@ def exec_(
 
     Example: `meshswarm exec shop_web.2 -it -- sh`
     """
-    import sys
-
-    from meshswarm.cli.contexts.connection import ask
 
     options = options_of(ctx)
     if terminal and interactive and not sys.stdin.isatty():
@@ -59,19 +62,13 @@ def exec_(
 
 
 async def _run(
-    client: "Client",
+    client: Client,
     options: Options,
     target: str,
     argv: tuple[str, ...],
     has_input: bool,
     has_terminal: bool,
 ) -> int:
-    from meshswarm.cli.tasks.node_answer import pipe_to
-    from meshswarm.cli.tasks.task_selector import label, running_task
-    from meshswarm.cli.terminal import local_terminal as terminal
-    from meshswarm.model.pipe import PipeKind, PipeRequest
-    from meshswarm.store.view import Table
-
     view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
     task = running_task(view, target)
     if view.service_named(target) is not None and len(view.tasks_of(task.service_id)) > 1:
@@ -89,11 +86,8 @@ async def _run(
             return await _talk(pipe, has_input=has_input, has_terminal=has_terminal)
 
 
-async def _talk(pipe: "RemotePipe", *, has_input: bool, has_terminal: bool) -> int:
+async def _talk(pipe: RemotePipe, *, has_input: bool, has_terminal: bool) -> int:
     """Send input and print output until the command ends, and return its exit code."""
-    import asyncio
-
-    from meshswarm.cli.terminal import local_terminal as terminal
 
     async def send() -> None:
         async for data in terminal.typed():

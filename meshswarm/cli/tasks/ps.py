@@ -1,21 +1,22 @@
 """`meshswarm ps`: list the tasks of the cluster, or of one stack, service or node."""
 
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
 from meshswarm.cli.terminal.options import Options, Output, Stale, options_of
+from meshswarm.cli.terminal.output import Listing
+from meshswarm.errors import NotFound
+from meshswarm.model.task import Task
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.view import View
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
-    from meshswarm.model.task import Task
-    from meshswarm.store.view import View
 
 Every = Annotated[
     bool | None,
@@ -54,7 +55,7 @@ def ps(
     Example: `meshswarm ps shop`
     """
 
-    def choose(view: "View") -> "Iterable[Task]":
+    def choose(view: View) -> Iterable[Task]:
         return view.tasks.values() if target is None else _tasks_of(view, target)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
@@ -62,42 +63,36 @@ def ps(
 
 def show_tasks(
     options: Options,
-    choose: "Callable[[View], Iterable[Task]]",
+    choose: Callable[[View], Iterable[Task]],
     every: bool | None,
-    filters: "Sequence[str] | None",
+    filters: Sequence[str] | None,
     *,
     watch: bool,
 ) -> None:
     """Print the chosen tasks; `every` is the value of `--all/--live`."""
-    from meshswarm.cli.tasks import task_list
-
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
-    async def make(_: "Client", view: "View") -> "Listing":
+    async def make(_: "Client", view: View) -> Listing:
         return task_list.tasks(view, choose(view), now_ms(), scope)
 
     show_list(options, task_list.TABLES, make, filters=filters, watch=watch)
 
 
-def tasks_of_stack(view: "View", stack: str) -> "list[Task]":
+def tasks_of_stack(view: View, stack: str) -> list[Task]:
     """Return the tasks of the stack, including those of removed services.
 
     :raises NotFound: if there is no such stack.
     """
-    from meshswarm.errors import NotFound
-
     if stack not in view.stacks:
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     return [task for task in view.tasks.values() if task.stack == stack]
 
 
-def _tasks_of(view: "View", target: str) -> "list[Task]":
+def _tasks_of(view: View, target: str) -> list[Task]:
     """Return the tasks of the stack, service or node with this name.
 
     :raises NotFound: if there is none.
     """
-    from meshswarm.errors import NotFound
-
     service, node = view.service_named(target), view.node_named(target)
     if service is None and target in view.stacks:
         return tasks_of_stack(view, target)

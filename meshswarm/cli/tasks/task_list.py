@@ -9,15 +9,16 @@ from typing import assert_never
 
 from attrs import field, frozen
 
+from meshswarm.cli.tasks.task_row import task_row
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.options import Format
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant, task_row
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.reports.wording import instant
 from meshswarm.store.view import Table, View
 
 TABLES = (

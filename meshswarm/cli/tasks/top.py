@@ -1,23 +1,32 @@
 """`meshswarm top`: show the resources that nodes, services and tasks use."""
 
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from attrs import evolve
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
 
+from meshswarm.answers import NodeStats
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.tasks.top_rows import Usage, usage
+from meshswarm.cli.terminal.console import PlainConsole
+from meshswarm.cli.terminal.local_terminal import key_pressed
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, Seconds, options_of, seconds_of
+from meshswarm.cli.terminal.output import Drawn, is_terminal, show, show_document
+from meshswarm.errors import MeshswarmError
+from meshswarm.ids import NodeId
+from meshswarm.model.node import NodeState
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from rich.console import RenderableType
-
-    from meshswarm.answers import NodeStats
-    from meshswarm.cli.tasks.top_rows import Usage
     from meshswarm.client import Client
-    from meshswarm.ids import NodeId
-    from meshswarm.store.view import View
 
 NODES_TOGETHER = 32
 """The number of nodes that are asked at the same time."""
@@ -78,9 +87,6 @@ def top(
 
     Example: `meshswarm top --sort memory`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import is_terminal
-
     if interval < LEAST_INTERVAL_S:
         raise typer.BadParameter("it must be at least 0.5s", param_hint="--interval")
     options = options_of(ctx, output)
@@ -100,9 +106,6 @@ def top(
 
 
 async def _print_once(client: "Client", options: Options, sort: str) -> None:
-    from meshswarm.cli.tasks.top_rows import usage
-    from meshswarm.cli.terminal.output import show, show_document
-
     view = await _read(client)
     before, after = await measured_twice(client, view)
     for node in view.sorted_nodes():
@@ -124,14 +127,6 @@ async def _print_once(client: "Client", options: Options, sort: str) -> None:
 
 
 async def _live(client: "Client", interval_s: float, sort: str) -> None:
-    import asyncio
-    from contextlib import suppress
-
-    from rich.live import Live
-
-    from meshswarm.cli.tasks.top_rows import usage
-    from meshswarm.cli.terminal.console import PlainConsole
-    from meshswarm.cli.terminal.local_terminal import key_pressed
 
     console = PlainConsole()
     before: dict[NodeId, NodeStats] = {}
@@ -150,21 +145,17 @@ async def _live(client: "Client", interval_s: float, sort: str) -> None:
             before |= after  # a node that misses a measurement is compared with its previous one
 
 
-async def _read(client: "Client") -> "View":
-    from meshswarm.store.view import Table
-
+async def _read(client: "Client") -> View:
     return await client.read(Table.NODES, Table.SERVICES, Table.TASKS, Table.RUNS)
 
 
 async def measured_twice(
-    client: "Client", view: "View"
-) -> "tuple[dict[NodeId, NodeStats], dict[NodeId, NodeStats]]":
+    client: "Client", view: View
+) -> tuple[dict[NodeId, NodeStats], dict[NodeId, NodeStats]]:
     """Return the first and last measurement of each node that answered.
 
     They are the same if a node answered only once.
     """
-    import asyncio
-
     first: dict[NodeId, NodeStats] = {}
     last: dict[NodeId, NodeStats] = {}
     for number in range(TRIES):
@@ -179,27 +170,22 @@ async def measured_twice(
     return first, first | last
 
 
-def _up(view: "View") -> "set[NodeId]":
-    from meshswarm.model.node import NodeState
-
+def _up(view: View) -> set[NodeId]:
     return {node.id for node in view.nodes.values() if node.state is not NodeState.DOWN}
 
 
 async def measured(
-    client: "Client", view: "View", *, without: "Collection[NodeId]" = ()
-) -> "dict[NodeId, NodeStats]":
+    client: "Client", view: View, *, without: Collection[NodeId] = ()
+) -> dict[NodeId, NodeStats]:
     """Return the measurements of the nodes that answer in time.
 
     Nodes that are down are not asked.
     """
-    import asyncio
-
-    from meshswarm.errors import MeshswarmError
 
     found: dict[NodeId, NodeStats] = {}
     places = asyncio.Semaphore(NODES_TOGETHER)
 
-    async def measure(node_id: "NodeId") -> None:
+    async def measure(node_id: NodeId) -> None:
         async with places:
             try:
                 async with asyncio.timeout(ANSWER_S):
@@ -213,13 +199,8 @@ async def measured(
     return found
 
 
-def drawn(looked: "Usage", height: int, interval_s: float) -> "RenderableType":
+def drawn(looked: Usage, height: int, interval_s: float) -> RenderableType:
     """Return the screen: nodes and services, and as many tasks as fit."""
-    from attrs import evolve
-    from rich.console import Group
-    from rich.text import Text
-
-    from meshswarm.cli.terminal.output import Drawn
 
     room = max(3, height - ROWS_SPARE - len(looked.nodes.rows))
     services = evolve(looked.services, rows=looked.services.rows[: max(1, room // 2)])

@@ -3,18 +3,17 @@
 If the cluster cannot be asked, nothing is printed: a prompt is no place for errors.
 """
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
+from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.contexts.files import everything, file_named
 from meshswarm.cli.terminal.options import Options
 from meshswarm.errors import MeshswarmError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from meshswarm.client import Client
     from meshswarm.store.view import View
 
@@ -115,8 +114,6 @@ def _view(ctx: typer.Context, *tables: str) -> "View":
 def _asked(ctx: typer.Context, work: "Callable[[Client], Awaitable[T]]") -> "T | None":
     """Return the result of `work`, or None if the cluster does not answer at once."""
     import asyncio
-
-    from meshswarm.cli.contexts.connection import connect
 
     options = ctx.find_object(Options)
     context: str | None = ctx.find_root().params.get("context")

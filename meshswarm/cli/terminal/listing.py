@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import evolve, frozen
 
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.options import Format, Options, When
 from meshswarm.cli.terminal.output import (
     Drawn,
@@ -143,8 +144,6 @@ def show_listings(
     watch: bool,
 ) -> None:
     """Print the listing of `once`, or with `watch` those of `ever` as they come."""
-    from meshswarm.cli.contexts.connection import ask
-
     chosen = parse_filters(filters)
 
     async def draw_all(client: "Client") -> None:

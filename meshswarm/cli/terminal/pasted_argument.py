@@ -4,6 +4,7 @@ Such lines are secrets, and other users of a host can see the arguments of its p
 """
 
 import sys
+from getpass import getpass
 
 from meshswarm.errors import Invalid
 from meshswarm.formats.pasted_line import LINE_LENGTH_MAX, Kind, decode
@@ -31,7 +32,6 @@ def _from_stdin(kind: Kind) -> str:
                 hint=f"pipe in the line that `{kind.printed_by}` has printed",
             )
         return data.decode("utf-8", "replace")
-    from getpass import getpass
 
     try:
         return getpass(f"Paste the {kind.name} and press Enter (it is not shown): ")

@@ -10,16 +10,17 @@ from collections.abc import Sequence
 
 from meshswarm.actions.checks.overlay_status import Overlay
 from meshswarm.cli.cluster.voting_notes import Votes
+from meshswarm.cli.tasks.task_row import task_row as task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
 from meshswarm.control.services.replica_counts import replicas_of
 from meshswarm.control.services.slots import slots_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import Run, RunPhase
-from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.node import Node, NodeRole
 from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Revision, Service
-from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.task import Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
 from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant as instant
@@ -170,55 +171,6 @@ def _revision_row(revision: Revision) -> Row:
         "image_digest": revision.task.image_digest or None,
         "command": plain(revision.task.command),
     }
-
-
-def task_row(view: View, task: Task, *, is_replaced: bool = False) -> Row:
-    """Return the row of a task.
-
-    An ended task that has been replaced is no longer desired to run.
-    """
-    status = task.status
-    node = node_name(view, task.node_id)
-    revisions = view.revisions.get(task.service_id)
-    revision = None if revisions is None else revisions.get(task.revision)
-    is_over = is_replaced and status.state.is_terminal and task.desired < DesiredState.SHUTDOWN
-    return {
-        "id": task.id,
-        "name": f"{task.service_name}.{task.slot or node or '-'}",
-        "service": task.service_name,
-        "slot": task.slot,
-        "node": node,
-        "node_state": None if (its := _node_state(view, task)) is None else its.value,
-        "desired": DesiredState.SHUTDOWN.label if is_over else task.desired.label,
-        "state": status.state.label,
-        "reason": status.reason.value,
-        "message": status.message or _of_its_node(view, task),
-        "runtime_id": status.runtime_id,
-        "health": status.health.value,
-        "exit_code": status.exit_code,
-        "revision": task.revision,
-        "image": revision.task.image if revision else None,
-        "attempt": task.attempt,
-        "ports": list(status.published),
-        "since_ms": status.since_ms or task.created_at_ms,
-        "since": instant(status.since_ms or task.created_at_ms),
-        "created_at": instant(task.created_at_ms),
-    }
-
-
-def _node_state(view: View, task: Task) -> NodeState | None:
-    """Return the state of the task's node; None if it has no node, or the view lacks the node."""
-    node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    return None if node is None else node.state
-
-
-def _of_its_node(view: View, task: Task) -> str:
-    """Return why the state of a task may be outdated: its node does not answer."""
-    node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    is_silent = node is not None and node.state in (NodeState.SUSPECT, NodeState.DOWN)
-    if node is None or not is_silent or not task.is_live:
-        return ""
-    return f"its node is {'restarting' if is_restarting(node) else node.state.value}"
 
 
 def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:

@@ -5,9 +5,18 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.cli.terminal.whole_file import check_target
+from meshswarm.cli.volume_backups.kept import listing, remove
+from meshswarm.cli.volume_backups.restoring import opened, restore_from
+from meshswarm.cli.volume_backups.saving import back_up, download
+from meshswarm.model.volume_backup import VOLUME_NAME, BackupSpec
+from meshswarm.store.view import Table
 
 kept_app = typer.Typer(
     no_args_is_help=True, help="List, download and remove the backups that nodes keep."
@@ -63,11 +72,6 @@ def backup(
 
     Example: `meshswarm volume backup shop_data monday.tar --stop`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.whole_file import check_target
-    from meshswarm.cli.volume_backups.saving import back_up
-    from meshswarm.model.volume_backup import BackupSpec
-
     _check_name(volume)
     if before is not None and (stop or not before.strip()):
         why = "it needs a running task, so it does not go with --stop" if stop else "it is empty"
@@ -102,9 +106,6 @@ def restore(
 
     Example: `meshswarm volume restore shop_data monday.tar --force`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.volume_backups.restoring import opened, restore_from
-
     _check_name(volume)
     with opened(source) as found:
         ask(
@@ -125,9 +126,6 @@ def ls(
 
     Example: `meshswarm volume backups ls --filter volume=shop_data`
     """
-    from meshswarm.cli.volume_backups.kept import listing
-    from meshswarm.store.view import Table
-
     options = options_of(ctx, output, stale=stale)
     show_list(options, (Table.NODES, Table.RUNS), listing, filters=filters, watch=watch)
 
@@ -143,10 +141,6 @@ def get(
 
     Example: `meshswarm volume backups get shop_data-20300131T030000Z-7 a.tar`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.whole_file import check_target
-    from meshswarm.cli.volume_backups.saving import download
-
     check_target(file, force=force)
     ask(options_of(ctx, None), lambda client: download(client, name, file))
 
@@ -163,18 +157,11 @@ def rm(
 
     Example: `meshswarm volume backups rm shop_data-20300131T030000Z-7`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.cli.volume_backups.kept import remove
-
     options = options_of(ctx, output)
     ask(options, lambda client: remove(client, names))
     show(options, effects([(name, "removed") for name in dict.fromkeys(names)]))
 
 
 def _check_name(volume: str) -> None:
-    from meshswarm.model.volume_backup import VOLUME_NAME
-
     if not VOLUME_NAME.fullmatch(volume):
         raise typer.BadParameter(f"{volume!r:.100} is not a volume's name", param_hint="VOLUME")

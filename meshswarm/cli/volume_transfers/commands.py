@@ -1,21 +1,30 @@
 """`meshswarm volume move` and `volume moves`: take a volume and its tasks to another node."""
 
+import secrets
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Detach, Options, Output, Stale, options_of
+from meshswarm.cli.terminal.output import Column, Listing, show
+from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
+from meshswarm.features.volume_transfers.decide import holder_of, plan_move
 from meshswarm.formats.wording import listed
+from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
+from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
+from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from meshswarm.cli.terminal.output import Listing
     from meshswarm.client import Client
-    from meshswarm.model.volume_transfer import VolumeTransfer
-    from meshswarm.store.view import View
 
 START_S = 300.0
 """How long to wait for the tasks once their data has moved."""
@@ -70,8 +79,6 @@ def move(
 
     Example: `meshswarm volume move shop_data --to n2`
     """
-    from meshswarm.cli.contexts.connection import ask
-
     options = options_of(ctx, output)
     if cancel:
         ask(options, lambda client: _cancel(client, options, volume, source, force))
@@ -97,17 +104,9 @@ async def _move(
     force: bool,
     detach: bool,
 ) -> None:
-    import secrets
-
     from meshswarm.actions.waiting.slots import Goal
     from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.terminal.output import show
     from meshswarm.cli.terminal.progress import wait
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.features.volume_transfers.decide import holder_of, plan_move
-    from meshswarm.model.volume_transfer import TransferKind
-    from meshswarm.store.lookups.volume_transfers import transfer_using
-    from meshswarm.store.topics.volume_transfers import BeginTransfer
 
     view = await client.read(*TABLES)
     target = view.find_node(to)
@@ -143,12 +142,6 @@ async def _move(
 
 async def follow(client: "Client", transfer_id: str) -> None:
     """Show the progress of a move or restore until the new data is in use; raise if it fails."""
-    from contextlib import aclosing
-
-    from meshswarm.control.volumes.host_volumes import is_lost
-    from meshswarm.control.volumes.transfer_locks import state_of
-    from meshswarm.store.lookups.volume_transfers import title_of
-    from meshswarm.store.view import Table
 
     said = warned = ""
     async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
@@ -172,12 +165,6 @@ async def follow(client: "Client", transfer_id: str) -> None:
 async def _cancel(
     client: "Client", options: Options, volume: str, source: str | None, force: bool
 ) -> None:
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.lookups.volume_transfers import unfinished
-    from meshswarm.store.topics.volume_transfers import CancelTransfer
-    from meshswarm.store.view import Table
-
     view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES)
     rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
     if source is not None:
@@ -201,10 +188,8 @@ def moves(
 
     Example: `meshswarm volume moves --watch`
     """
-    from meshswarm.cli.terminal.output import Column, Listing
-    from meshswarm.store.view import Table
 
-    async def make(client: "Client", view: "View") -> "Listing":
+    async def make(client: "Client", view: View) -> Listing:
         rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
         return Listing(
             columns=(
@@ -223,12 +208,8 @@ def moves(
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
 
 
-def transfer_row(view: "View", row: "VolumeTransfer") -> dict[str, object]:
+def transfer_row(view: View, row: VolumeTransfer) -> dict[str, object]:
     """Return a transfer as JSON has it."""
-    from meshswarm.cli.terminal.rows import instant
-    from meshswarm.control.volumes.transfer_locks import state_of
-    from meshswarm.store.lookups.volume_transfers import name_of
-
     return {
         "id": row.id,
         "name": row.names[0],

@@ -1,21 +1,25 @@
 """`meshswarm volume`: show which node has the volumes of which slot, and give up lost ones."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks import commands as disks
+from meshswarm.cli.disks.named_volumes import Lister
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_backups import commands as backups
 from meshswarm.cli.volume_transfers import commands as volume_move
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
-    from meshswarm.ids import NodeId
-    from meshswarm.model.volume import HeldVolumes
-    from meshswarm.store.view import View
+from meshswarm.client import Client
+from meshswarm.ids import NodeId
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.store.lookups.disks import TABLES
+from meshswarm.store.topics.volumes import ForgetVolumes
+from meshswarm.store.view import Table, View
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -38,10 +42,6 @@ def ls(
 
     Example: `meshswarm volume ls --filter node=n1`
     """
-    from meshswarm.cli.disks.named_volumes import Lister
-    from meshswarm.store.lookups.disks import TABLES
-    from meshswarm.store.view import Table
-
     # A stale read may reach a manager of a release without transfers.
     tables = [one for one in TABLES if not stale or one is not Table.VOLUME_TRANSFERS]
     options = options_of(ctx, output, stale=stale)
@@ -88,13 +88,8 @@ def forget(
 
     Example: `meshswarm volume forget shop_data --node n1`
     """
-    from meshswarm.cli.contexts.connection import ask
-    from meshswarm.cli.terminal.output import show
-    from meshswarm.cli.terminal.rows import effects
-    from meshswarm.store.topics.volumes import ForgetVolumes
-    from meshswarm.store.view import Table
 
-    async def work(client: "Client") -> list[tuple[str, str]]:
+    async def work(client: Client) -> list[tuple[str, str]]:
         view = await client.read(Table.HELD_VOLUMES, Table.NODES)
         done: list[tuple[str, str]] = []
         for node_id in [_node_id(view, name) for name in node]:
@@ -106,13 +101,13 @@ def forget(
     show(options, effects(ask(options, work)))
 
 
-def _nodes_of(held: "HeldVolumes") -> "list[NodeId]":
+def _nodes_of(held: HeldVolumes) -> list[NodeId]:
     """Return the nodes that have volumes of the slot: first the one that it used last."""
     others = sorted(set(held.elsewhere.values()))
     return others if held.node_id is None else [held.node_id, *others]
 
 
-def _node_id(view: "View", text: str) -> "NodeId":
+def _node_id(view: View, text: str) -> NodeId:
     """Return the id of the named node. A node that has left the cluster is named by its id."""
     for held in view.held_volumes.values():
         for node_id in _nodes_of(held):

@@ -22,7 +22,8 @@ def run(capsys, monkeypatch):
     """Run a command against a world, at the world's time."""
 
     def run(world, line, client=FakeClient):
-        monkeypatch.setattr("meshswarm.pacing.wall_clock.now_ms", lambda: world.now_ms)
+        for group in ("simulate", "pools"):
+            monkeypatch.setattr(f"meshswarm.cli.{group}.commands.now_ms", lambda: world.now_ms)
         fake = client(world.view)
         assert 0 == main(line.split(), fake.connect)
         assert [] == fake.proposed
@@ -163,6 +164,7 @@ def test_screens_wrap_between_words_at_80_columns(run, monkeypatch, line):
     world.scale(12)
     world.look(world.listed(error="the cloud's answer was long " * 9))
     monkeypatch.setattr("meshswarm.cli.terminal.output.terminal_width", lambda _: 80)
+    monkeypatch.setattr("meshswarm.cli.simulate.commands.terminal_width", lambda _: 80)
     monkeypatch.setattr("meshswarm.cli.pools.rows.terminal_width", lambda _: 80)
     said = run(world, line)
     assert [] == [one for one in (said.out + said.err).splitlines() if len(one) > 80]

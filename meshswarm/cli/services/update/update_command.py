@@ -1,8 +1,9 @@
 """`meshswarm service update|rollback|pause|resume|restart`: change a service step by step."""
 
 import inspect
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -14,9 +15,6 @@ from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import act
 from meshswarm.model.resolve import Resolve
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 def update(
@@ -53,7 +51,7 @@ def update(
     )
 
 
-def _with_options(command: "Callable[..., None]") -> None:
+def _with_options(command: Callable[..., None]) -> None:
     """Add the options of the table to the command's signature, which typer reads."""
     signature = inspect.signature(command)
     own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
