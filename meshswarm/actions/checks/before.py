@@ -6,6 +6,7 @@ not part of `store.apply`, because the result of a command in the log may never 
 
 from collections.abc import Sequence
 
+from meshswarm.actions.checks.clashes import refuse_clashes, refuse_taken_names
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
 from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
@@ -24,6 +25,7 @@ TABLES = (
     Table.HELD_VOLUMES,
     Table.NETWORKS,
     Table.HTTP_ENTRIES,
+    Table.OWNERS,
 )
 """The tables that the checks always need."""
 
@@ -40,9 +42,11 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     """Check a stack that takes the place of all services and jobs with its name.
 
     :raises Invalid: if the entry would refuse a route.
-    :raises Conflict: if a volume, a network or a tie cannot be as the stack says.
+    :raises Conflict: if a port, a volume, a network or a tie cannot be as the stack says.
     """
     check_routes(view, stack, tell)
+    refuse_clashes(view, specs_of(stack), stack.name)
+    refuse_taken_names(view, stack)
     refuse_changed_volumes(view, stack.services, stack.jobs)
     if needs_check(view, stack):
         refuse_stuck(view, stack)
@@ -55,6 +59,7 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
     Raises like `check_stack`, but only for what changes: a service with an old fault can still be
     scaled or corrected. `view` must have all tables of this module.
     """
+    refuse_clashes(view, specs)
     for spec in specs:
         check_routes_of(view, spec, tell)
         refuse_changed_volumes(view, [spec])

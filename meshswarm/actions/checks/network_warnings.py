@@ -148,7 +148,7 @@ def port_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
                 found[names] = (
                     f"{in_words(names)} both use {in_words(ports)}, so they never share a node, "
                     "and each node answers for only one of them. Give one of them another port, "
-                    "or both `mode: host`"
+                    "or both `mode: host`, and deploy again"
                 )
     return list(found.values())
 

@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
+from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, note
 from meshswarm.actions.files import with_templates
@@ -23,7 +24,7 @@ from meshswarm.compose.project import Project
 from meshswarm.errors import Conflict
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec
-from meshswarm.store.commands import Command
+from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.view import View
 
 
@@ -83,7 +84,8 @@ async def prepare(
 ) -> tuple[StackSpec, tuple[Command, ...]]:
     """Return the checked stack with the digests of its images, and the commands that must come
     before it. The cluster does not change."""
-    stack = checked_stack(view, loaded, choices, tell)
+    async with rights_first(client, PutStack(spec=loaded.spec)):
+        stack = checked_stack(view, loaded, choices, tell)
     await check_folders(view, loaded, stack, tell)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.checks.overlay_status import Overlay
-from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
+from meshswarm.cli.doctor.overlay_checks import check_overlay
 from meshswarm.errors import Conflict
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
@@ -172,38 +172,6 @@ def test_the_warning_has_the_present_reason(
         assert warning.startswith("shop_web on n2 cannot reach db on n1: ")
         assert said in warning
         client.view = rewired(rewired(client.view, "n1", PLAIN), "n2", PLAIN)
-
-
-def test_two_services_with_one_port_get_a_warning(
-    client: WiredClient, tmp_path: Path, capsys: Capture
-) -> None:
-    client.deploy(tmp_path, SHOP, "--detach", name="blog")
-    [warning] = warnings(capsys)
-    assert warning.startswith("blog_web and shop_web both use 8080/tcp")
-    [finding] = check_published_ports(client.view.sorted_services())
-    assert ("warning", warning) == (finding.level.value, finding.what)
-
-
-@pytest.mark.parametrize(("words", "exit_code"), [(["--detach"], 0), ([], 1)])
-def test_an_update_that_takes_the_port_of_another_service_warns_once_and_at_once(
-    client: WiredClient, capsys: Capture, words: list[str], exit_code: int
-) -> None:
-    capsys.readouterr()
-    update = ("service", "update", "shop_db", "--publish-add", "8080:80")
-    assert client.run(*update, *words) == exit_code
-    lines = capsys.readouterr().err.splitlines()
-    assert [lines[0]] == [line for line in lines if "shop_db and shop_web both use 8080" in line]
-    assert client.run("service", "scale", "shop_db=1", "--detach") == 0
-    assert [] == warnings(capsys)
-
-
-def test_a_deploy_warns_of_the_port_of_another_service_once_and_before_it_waits(
-    client: WiredClient, tmp_path: Path, capsys: Capture
-) -> None:
-    capsys.readouterr()
-    assert client.deploy(tmp_path, SHOP.replace("db: {", "db: {ports: ['8080:80'], ")) == 1
-    lines = capsys.readouterr().err.splitlines()
-    assert [lines[0]] == [line for line in lines if "shop_db and shop_web both use 8080" in line]
 
 
 @pytest.mark.parametrize(
