@@ -12,7 +12,7 @@ from meshswarm.model.network import NetworkUse
 from meshswarm.store.commands import PutService
 from tests.support.builders import service_spec
 from tests.support.http_api import free_address, new_client, new_secret, on_socket, serving
-from tests.support.managers import managers
+from tests.support.managers import managers, until
 
 BACK = {"Name": "back", "Driver": "overlay", "Labels": {"a": "1"}}
 WEB = {
@@ -162,3 +162,40 @@ async def test_roles_and_stacks_hold(tmp_path):
                     await remote.request(verb, path, json=body) for verb, path, body in calls
                 ]
             assert expected == [answer.status_code for answer in answers]
+
+
+async def test_clients_get_no_port_network_or_password_of_another_stack(tmp_path):
+    address = free_address()
+    container = {"Image": "db", "Env": ["Z=hunter2", "A=hunter2"]}
+    bank = {"Name": "bank_db", "TaskTemplate": {"ContainerSpec": container}}
+    port = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8081}]}}
+    joining = WEB["TaskTemplate"] | {"Networks": [{"Target": "bank_back"}]}
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(cluster.members[0], listen=address) as backend,
+        on_socket(backend) as http,
+        httpx2.AsyncClient(base_url=f"http://{address}", trust_env=False) as remote,
+    ):
+
+        async def log_in(name, **access):
+            client = await new_client(cluster.members[0], name, Access(**access))
+            token = await new_secret(cluster.members[0], client, CredentialKind.TOKEN)
+            remote.headers["Authorization"] = f"Bearer {token}"
+
+        await cluster.leads()
+        labels = {"Labels": {"com.docker.stack.namespace": "bank"}}
+        network = BACK | labels | {"Name": "bank_back"}
+        assert (await http.post("/networks/create", json=network)).is_success
+        assert (await http.post("/services/create", json=bank | labels | port)).is_success
+        await until(lambda: bool(backend.view.tasks))
+
+        await log_in("anna", role=AccessRole.VIEW)
+        for path in ("/services", "/services/bank_db", "/tasks"):
+            assert "hunter2" in (await http.get(path)).text
+            text = (await remote.get(path)).text
+            assert ("hunter2" in text, "Z=(hidden)" in text) == (False, True)
+
+        await log_in("ben", role=AccessRole.DEPLOY, stacks=("shop",))
+        for status, fields in ((400, port), (403, {"TaskTemplate": joining}), (201, {})):
+            answer = await remote.post("/services/create", json=bank | {"Name": "shop_db"} | fields)
+            assert answer.status_code == status, answer.text
