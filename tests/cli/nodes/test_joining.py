@@ -18,13 +18,13 @@ from meshswarm.node import joining
 def token_of(name):
     """A join token of a cluster with this manager."""
     key = keys.generate().public
-    manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key, address="10.0.0.1:4747")
+    manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key, address="127.0.0.1:1")
     return JoinToken.new([manager]).line()
 
 
 def test_a_removed_host_hears_of_its_old_key(tmp_path, capsys, monkeypatch):
     def refuse(*_):
-        raise Denied("10.0.0.1:4747 lets no new hosts in") from KeyRefused("no connection")
+        raise Denied("127.0.0.1:1 lets no new hosts in") from KeyRefused("no connection")
 
     monkeypatch.setattr(joining, "ask_to_join", refuse)
     join = ["node", "join", token_of("n1"), "--address=10.0.0.2"]
@@ -49,7 +49,7 @@ def test_a_node_without_a_usable_data_directory_leaves_no_files(tmp_path, monkey
     assert main(["cluster", "init", "--address=10.0.0.2", *place]) == 1
     assert [] == list((tmp_path / "new").iterdir())
 
-    manager = KnownManager(name="n1", public_key=keys.generate().public, address="10.0.0.1:4747")
+    manager = KnownManager(name="n1", public_key=keys.generate().public, address="127.0.0.1:1")
     roster = Roster(role=NodeRole.WORKER, managers=(manager,))
     answer = JoinAnswer(cluster_id="c", cluster_name="shop", roster=roster)
     monkeypatch.setattr(joining, "ask_to_join", lambda *_: answer)
