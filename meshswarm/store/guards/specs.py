@@ -5,7 +5,7 @@ more by deploying it once, and a key of an earlier release can still deploy its 
 Powers over a host are not judged here, since each node says which of them it forbids.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 
 from attrs import evolve
@@ -98,14 +98,28 @@ class SpecGuard:
             yield f"network {name} is not as other stacks have it; write `external: true`"
         if others and not is_own and use.endpoint:
             yield f"{spec.name} chooses its own address in the shared network {name}"
-        spans = not use.why_local and any(not (x.external or x.why_local) for x in others)
-        if others and not is_own and not spans:
-            yield f"network {name} does not span hosts, so it would tie other stacks to {spec.name}"
+        if others:
+            yield from self._by_ties(spec, use, others, is_own=is_own)
         short = spec.name.removeprefix(f"{spec.stack}_")
         values = dict.fromkeys(KNOWN, "1") | {".Service.Name": spec.name}
         for text in (short, *use.aliases, str(spec.task.options.get("hostname", ""))):
             if others and self._could_mislead(partly_filled(text, values).lower().rstrip(".")):
                 yield f"other stacks in network {name} would find {spec.name} as {text}"
+
+    def _by_ties(
+        self, spec: ServiceSpec, use: NetworkUse, others: Iterable[NetworkUse], *, is_own: bool
+    ) -> Iterator[str]:
+        """Yield how the spec could choose the node of `others`, which are in its network."""
+        name = use.name
+        uses = (one for own in self._own.values() for one in own.task.networks)
+        was_local = is_own and any(one.name == name and one.why_local for one in uses)
+        spans = not was_local if is_own else any(not (x.external or x.why_local) for x in others)
+        if spans and not use.why_local:
+            return
+        if not was_local:
+            yield f"network {name} does not span hosts, so it would tie other stacks to {spec.name}"
+        for rule in spec.task.constraints:
+            yield f"`{rule}` of {spec.name} would move other stacks in network {name}"
 
     def _is_shared(self, name: str, *, is_known: bool) -> bool:
         """Return whether the network has a `name` of its own, which opens it to other stacks.

@@ -14,7 +14,7 @@ from meshswarm.model.file import FileKind
 from meshswarm.model.job import JobSpec
 from meshswarm.model.network import NetworkUse, Port, Protocol
 from meshswarm.model.placement import Affinity, Placement
-from meshswarm.model.service import Mode, RuntimeKind
+from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store import commands
@@ -280,3 +280,18 @@ def test_only_admins_change_the_entry(command):
 def test_only_admins_run_commands_in_the_entry():
     assert not may_touch(WITH_ENTRY, ENTRY, DEPLOYER, kind="service")
     assert may_touch(WITH_ENTRY, ENTRY, Access(), kind="service")
+
+
+def test_the_owner_of_a_network_does_not_lead_its_other_users_to_a_node():
+    spanning, local = joins("edge", external=False), joins("edge", external=False, ipv6=True)
+    view = then(cluster_of("n1"), put("shop", **spanning), put("bank", **joins("edge")))
+    pinned = {
+        "constraints": (Constraint(key="node.hostname", comparison=Comparison.EQUAL, value="n1"),)
+    }
+    check_command(put("shop", **spanning | pinned), "ci", SHOP, view)
+    with pytest.raises(Denied, match="edge does not span hosts, so it would tie other stacks"):
+        check_command(put("shop", **local), "ci", SHOP, view)
+    view = then(view, put("shop", **local))
+    check_command(PutService(spec=spec_of("shop", "api", **local)), "ci", SHOP, view)
+    with pytest.raises(Denied, match="of shop_web would move other stacks in network edge"):
+        check_command(put("shop", **local | pinned), "ci", SHOP, view)
