@@ -103,8 +103,8 @@ def _decided(
     """Make one attempt at the pass: run all its steps in order."""
     view = state.before
     record_owners(state, dirty)
-    note_volumes(state, dirty)
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
+    note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     changed = None if dirty is None else dirty | state.changed
@@ -226,7 +226,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
 
 def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:
     """Return whether the change may give a group of tied services another node, or end a tie."""
-    if not view.unplaced and not view.leaving:
+    if not view.unplaced and not view.leaving and not drained_nodes(view):
         return False
     if groups := groups_in(view):
         tables = (Table.HELD_VOLUMES, Table.SERVICES, Table.JOBS)

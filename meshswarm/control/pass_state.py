@@ -86,6 +86,8 @@ class PassState:
         self.group_home: tuple[object, Home] | None = None
         """The last home that was found for tied services, after the values that led to it. All
         slots of a service ask for it in a row."""
+        self.group_nodes: dict[str, tuple[object, NodeId]] = {}
+        """Each group that runs somewhere, with its node, by the name of its first member."""
         self.before = view
         """The view at the start of the pass."""
         self._transaction = Transaction(view, view.index, view.term, now_ms)

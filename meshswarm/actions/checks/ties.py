@@ -5,8 +5,9 @@ from itertools import combinations
 
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.control.scheduling.filters import suits
-from meshswarm.control.ties.finding import Group, groups_of
+from meshswarm.control.ties.finding import Group, groups_of, most_replicas
 from meshswarm.control.ties.groups import (
+    all_groups,
     data_of,
     groups_in,
     obstacle,
@@ -100,7 +101,8 @@ def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
 
     def facts(spec: ServiceSpec) -> object:
         task, labels = spec.task, [spec.labels.get(key) for key in (SHARED_PATHS, TOGETHER)]
-        rules = task.constraints, task.placement, spec.replicas > 1, spec.on_lost_node
+        most = min(most_replicas(spec), max(1, task.placement.max_replicas_per_node) + 1)
+        rules = task.constraints, task.placement, most, spec.on_lost_node
         return task.mounts, task.networks, task.network_mode, task.ports, rules, labels
 
     return facts(old) != facts(new)
@@ -108,8 +110,7 @@ def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
     """Warn of tied services that still run where they ran before they were tied."""
-    groups = {group.names: group for group in groups_in(view).values()}
-    for group in groups.values():
+    for group in all_groups(view):
         nodes = {task.node_id for task in tasks_in(view, group) if task.is_live and task.node_id}
         is_own = any(one.stack == stack for one in group.members)
         if is_own and len(nodes) > 1 and _has_several_hosts(view) and not _against(view, group):

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from meshswarm.control.nodes.drain import meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
-from meshswarm.control.ties.groups import groups_in, is_apart, tasks_in
+from meshswarm.control.ties.groups import all_groups, is_apart, tasks_in
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task
@@ -75,8 +75,7 @@ def _join_groups(state: PassState, changed: frozenset[Key] | None) -> None:
     if changed is not None and all(table not in _OF_GROUPS for table, _ in changed):
         return
     view = state.view
-    groups = {group.names: group for group in groups_in(view).values()}
-    tasks = (task for group in groups.values() for task in tasks_in(view, group))
+    tasks = (task for group in all_groups(view) for task in tasks_in(view, group))
     if found := sorted(
         t.id for t in tasks if _may_leave(view, t) and is_apart(view, t) and not held_by(view, t)
     ):

@@ -7,7 +7,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, first_refusal, keeps_company
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.ties.finding import Group
-from meshswarm.control.ties.groups import suits_all, tasks_in
+from meshswarm.control.ties.groups import common_nodes, tasks_in
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Reason, Task, TaskState
@@ -17,8 +17,20 @@ _LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
 
 
 def node_in_use(state: PassState, group: Group) -> NodeId | None:
-    """Return the node where most of the group's tasks run and can stay; None if there is none."""
-    tasks, suited = list(tasks_in(state.view, group)), suits_all(group)
+    """Return the node where most of the group's tasks run and can stay; None if there is none.
+
+    The node holds for the whole pass, which places the group's further tasks there.
+    """
+    known = state.group_nodes.get(group.names[0])
+    if known is not None and known[0] is group:
+        return known[1]
+    if (found := _node_in_use(state, group)) is not None:
+        state.group_nodes[group.names[0]] = group, found
+    return found
+
+
+def _node_in_use(state: PassState, group: Group) -> NodeId | None:
+    tasks, common = list(tasks_in(state.view, group)), common_nodes(state.view, group)
     lacking = _rejections(tasks)
     counts = Counter(
         task.node_id
@@ -27,8 +39,8 @@ def node_in_use(state: PassState, group: Group) -> NodeId | None:
         and task.is_live
         and not task.leaves
         and task.node_id not in lacking
-        and _keeps_tasks(node := state.view.nodes[task.node_id])
-        and suited(node)
+        and task.node_id in common
+        and _keeps_tasks(state.view.nodes[task.node_id])
     )
     return min(counts, key=lambda node_id: (-counts[node_id], node_id), default=None)
 
@@ -54,9 +66,13 @@ def _rejections(tasks: Sequence[Task]) -> dict[NodeId, int]:
 def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> NodeId | None:
     """Return the best node for a group that runs nowhere; None if no ready node suits all of it.
 
-    `liked` are nodes with data for which no member would wait, such as external volumes.
+    `liked` are nodes with data for which no member would wait, such as external volumes. The
+    nodes on which the other members have left such data count too.
     """
-    ready = filter(suits_all(group), state.candidates(group.members[0].task))
+    common = common_nodes(state.view, group)
+    ready = [node for node in state.candidates(group.members[0].task) if node.id in common]
+    rows = (state.view.held_volumes.get(f"{name}.1") for name in group.names)
+    liked = {*liked, *(row.node_id for row in rows if row is not None and row.node_id)}
     rejected = _rejections(list(tasks_in(state.view, group)))
 
     def rank(node: Node) -> tuple[int, int, bool, int, str]:

@@ -1,10 +1,12 @@
 """Find what ties services to each other: paths, networks and addresses of one host."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import groupby
 from operator import attrgetter
+from typing import Any
 
-from attrs import frozen
+from attrs import field, frozen
 
 from meshswarm.model.host_data import (
     TOGETHER,
@@ -12,12 +14,14 @@ from meshswarm.model.host_data import (
     is_of_host,
     is_shared,
     is_shared_path,
-    is_within,
     path_of,
 )
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import MountKind
+
+_OF_ENGINE = frozenset(mode.value for mode in NetworkMode)
+"""The networks that every engine has. Files for Swarm name them as external networks."""
 
 
 @frozen(kw_only=True)
@@ -35,16 +39,25 @@ class Group:
 
     members: tuple[ServiceSpec, ...]
     ties: tuple[Tie, ...]
+    known: dict[str, Any] = field(factory=dict, init=False, eq=False, repr=False)
+    """The results that `groups` keeps, since every task of every member asks for them."""
 
-    @property
+    @cached_property
     def names(self) -> tuple[str, ...]:
-        """Return the names of the members, sorted."""
+        """The names of the members, sorted."""
         return tuple(one.name for one in self.members)
 
     def reasons(self, name: str | None = None) -> str:
         """Return the reasons of all ties, or of those of one member, as a part of a sentence."""
-        own = (tie.reason for tie in self.ties if name is None or name in tie.services)
-        return " and ".join(list(dict.fromkeys(own))[:3])
+        return " and ".join(list(self._reasons.get(name, ()))[:3])
+
+    @cached_property
+    def _reasons(self) -> dict[str | None, dict[str, None]]:
+        found: dict[str | None, dict[str, None]] = {}
+        for tie in self.ties:
+            for name in (None, *tie.services):
+                found.setdefault(name, {})[tie.reason] = None
+        return found
 
 
 def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> list[Group]:
@@ -55,8 +68,8 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
     """
     everyone = sorted(specs, key=attrgetter("name"))
     able = [one for one in everyone if _can_be_tied(one)]
-    by_stack = sorted(able, key=lambda one: one.stack or "")
-    stacks = [list(some) for _, some in groupby(by_stack, key=lambda one: one.stack or "")]
+    by_stack = sorted(able, key=_stack_of)
+    stacks = [list(some) for _, some in groupby(by_stack, key=_stack_of)]
     ties = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
     ties += [tie for stack in stacks for tie in (*_by_paths(stack), *_by_host_network(stack))]
     if not ties:
@@ -69,6 +82,11 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
         for names, own in _connected([*ties, *further])
         if not tied.isdisjoint(names)
     ]
+
+
+def _stack_of(spec: ServiceSpec) -> str:
+    """Return the service's stack. Without one, its name says whose it is, as for limited keys."""
+    return spec.stack or spec.name.rpartition("_")[0]
 
 
 def _can_be_tied(spec: ServiceSpec) -> bool:
@@ -87,6 +105,8 @@ def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Ite
     obstacles: dict[str, str] = {}
     for spec in specs:
         for use in spec.task.networks:
+            if use.external and use.name in _OF_ENGINE:
+                continue
             users.setdefault(use.name, []).append(spec.name)
             if use.why_local:
                 obstacles[use.name] = f"which `{use.why_local}` keeps within one host"
@@ -98,20 +118,26 @@ def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Ite
 
 def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
     """Yield a tie for each path that one service writes, and others mount wholly or in part."""
-    binding = [spec for spec in stack if any(path_of(one) for one in spec.task.mounts)]
-    for path in sorted({path for spec in binding for path in data_paths(spec)}):
-        names = tuple(spec.name for spec in binding if _sees(spec, path))
+    at: dict[str, set[str]] = {}
+    below: dict[str, set[str]] = {}
+    for spec in stack:
+        for path in map(path_of, spec.task.mounts):
+            if path and not is_shared_path(spec, path):
+                at.setdefault(path, set()).add(spec.name)
+                for folder in _folders_of(path):
+                    below.setdefault(folder, set()).add(spec.name)
+    for path in sorted({path for spec in stack for path in data_paths(spec)}):
+        around = (at.get(one, ()) for one in _folders_of(path) if not is_of_host(one))
+        names = below[path].union(*around)
         if len(names) > 1 and "{{" not in path:
-            yield Tie(services=names, reason=f"share the path {path}")
+            yield Tie(services=tuple(sorted(names)), reason=f"share the path {path}")
 
 
-def _sees(spec: ServiceSpec, data: str) -> bool:
-    """Return whether the service mounts that data, a part of it, or a folder around it."""
-    return any(
-        is_within(path, data) or (is_within(data, path) and not is_of_host(path))
-        for path in map(path_of, spec.task.mounts)
-        if path and not is_shared_path(spec, path)
-    )
+def _folders_of(path: str) -> Iterator[str]:
+    """Yield the path, and each folder around it but the root."""
+    while path:
+        yield path
+        path = path.rpartition("/")[0]
 
 
 def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
@@ -120,7 +146,7 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
     A service with several replicas was written for several hosts, so it has no such tie.
     """
     single = [one for one in stack if _is_single(one)]
-    inside = [one.name for one in single if one.task.network_mode is NetworkMode.HOST]
+    inside = [one.name for one in single if _has_host_network(one)]
     ports = [(one.name, port) for one in single for port in one.task.ports]
     listening = [name for name, port in ports if port.published and not port.is_ingress]
     calling = [
@@ -131,6 +157,11 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
     for callers, called in ((inside, listening), (calling, [*inside, *listening])):
         if callers and called and len(names := sorted({*callers, *called})) > 1:
             yield Tie(services=tuple(names), reason="meet at ports of their host")
+
+
+def _has_host_network(spec: ServiceSpec) -> bool:
+    names = (use.name for use in spec.task.networks if use.external)
+    return spec.task.network_mode is NetworkMode.HOST or NetworkMode.HOST.value in names
 
 
 def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
@@ -152,15 +183,26 @@ def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
 
 
 def _is_single(spec: ServiceSpec) -> bool:
-    return (spec.autoscale.max if spec.autoscale else spec.replicas) <= 1
+    return most_replicas(spec) <= 1
+
+
+def most_replicas(spec: ServiceSpec) -> int:
+    """Return how many replicas the service can have without a change by a user."""
+    return spec.autoscale.max if spec.autoscale else spec.replicas
 
 
 def _connected(ties: Sequence[Tie]) -> list[tuple[set[str], list[Tie]]]:
     """Return the services that ties connect, directly or through others, each with these ties."""
-    found: list[tuple[set[str], list[Tie]]] = []
+    sets: dict[str, set[str]] = {}
     for tie in ties:
-        touched = [one for one in found if not one[0].isdisjoint(tie.services)]
-        names = set(tie.services).union(*(names for names, _ in touched))
-        found = [one for one in found if names.isdisjoint(one[0])]
-        found.append((names, [*(other for _, own in touched for other in own), tie]))
-    return sorted(found, key=lambda one: min(one[0]))
+        touched = [sets.setdefault(name, {name}) for name in tie.services]
+        largest = max(touched, key=len)
+        for name in tie.services:
+            if (other := sets[name]) is not largest:
+                largest |= other
+                sets |= dict.fromkeys(other, largest)
+    found: dict[int, tuple[set[str], list[Tie]]] = {}
+    for tie in ties:
+        names = sets[tie.services[0]]
+        found.setdefault(id(names), (names, []))[1].append(tie)
+    return sorted(found.values(), key=lambda one: min(one[0]))

@@ -1,17 +1,23 @@
 """Find the group of a service in a view, and the nodes that have its data and its tasks."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import is_
+from typing import TypeVar, cast
 
 from meshswarm.control.scheduling.filters import suits
-from meshswarm.control.ties.finding import Group, groups_of
+from meshswarm.control.scheduling.loads import fixed_ports
+from meshswarm.control.ties.finding import Group, groups_of, most_replicas
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.store.lookups.ports import PortUsers
 from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
+
+T = TypeVar("T")
 
 _recent: Sequence[tuple[object, object, object, Mapping[str, Group]]] = ()
 """The groups of the last few views, each after the three tables from which they follow. A pass asks
@@ -30,6 +36,19 @@ def groups_in(view: View) -> Mapping[str, Group]:
     return found
 
 
+def all_groups(view: View) -> list[Group]:
+    """Return each group once."""
+    return [group for name, group in groups_in(view).items() if name == group.names[0]]
+
+
+def _kept(group: Group, key: str, tables: tuple[object, ...], compute: Callable[[], T]) -> T:
+    """Return the last result for this key, or compute it if one of the tables has changed."""
+    known = group.known.get(key)
+    if known is None or not all(map(is_, known[0], tables)):
+        known = group.known[key] = tables, compute()
+    return cast("T", known[1])
+
+
 def specs_in(view: View) -> list[ServiceSpec]:
     """Return the specs of all services and jobs. A job stands for its runs."""
     services = (one for one in view.services.values() if owner_of(view, one) == one.spec.name)
@@ -37,10 +56,29 @@ def specs_in(view: View) -> list[ServiceSpec]:
 
 
 def group_of(view: View, service: Service) -> Group | None:
-    """Return the group whose node the service's tasks must have; None if they may run anywhere."""
+    """Return the group whose node the service's tasks must have; None if they may run anywhere.
+
+    A service that may not run on that node is free, so that no tie keeps it from running.
+    """
     groups = groups_in(view)
     group = groups.get(owner_of(view, service)) if groups else None
-    return None if group is None or obstacle(group, view.nodes.values()) else group
+    if group is None or _conflict(group) or not (common := common_nodes(view, group)):
+        return None
+    if (suited := suits(service.spec.task)) is None:
+        return group
+    rows = map(view.nodes.get, data_of(view, group) or common)
+    return group if any(node is None or suited(node) for node in rows) else None
+
+
+def common_nodes(view: View, group: Group) -> frozenset[NodeId]:
+    """Return the nodes that suit all members, except for members that no node suits as yet."""
+
+    def compute() -> frozenset[NodeId]:
+        checks = filter(None, (suits(one.task) for one in group.members))
+        each = ({node.id for node in view.nodes.values() if check(node)} for check in checks)
+        return frozenset(view.nodes).intersection(*filter(None, each))
+
+    return _kept(group, "nodes", (view.nodes,), compute)
 
 
 def suits_all(group: Group) -> Callable[[Node], bool]:
@@ -51,14 +89,8 @@ def suits_all(group: Group) -> Callable[[Node], bool]:
 
 def obstacle(group: Group, nodes: Iterable[Node]) -> str:
     """Return which rule of its members forbids that the group runs on one node; "" if none does."""
-    for spec in group.members:
-        placement = spec.task.placement
-        if 0 < placement.max_replicas_per_node < spec.replicas:
-            return f"`max_replicas_per_node` spreads {spec.name} over several nodes"
-        for rule in placement.affinities:
-            is_other = rule.service != spec.name or spec.replicas > 1
-            if rule.is_required and rule.is_apart and is_other and rule.service in group.names:
-                return f"{spec.name} must keep apart from {rule.service}"
+    if conflict := _conflict(group):
+        return conflict
     if any(map(suits_all(group), nodes)):
         return ""
     rules = (f"{one.name}: {rule}" for one in group.members for rule in one.task.constraints)
@@ -66,8 +98,37 @@ def obstacle(group: Group, nodes: Iterable[Node]) -> str:
     return "no node suits all of them" + (f" ({named})" if named else "")
 
 
-def data_of(view: View, group: Group) -> dict[NodeId, list[str]]:
+def _conflict(group: Group) -> str:
+    """Return why the members' tasks cannot share any node; "" if they can."""
+    return _kept(group, "conflict", (), lambda: next(_conflicts(group), ""))
+
+
+def _conflicts(group: Group) -> Iterator[str]:
+    lasting = [one for one in group.members if most_replicas(one) and not one.mode.is_job]
+    names, ports = set(group.names), PortUsers(lasting)
+    for spec in group.members:
+        placement, most = spec.task.placement, most_replicas(spec)
+        if 0 < placement.max_replicas_per_node < most:
+            yield f"`max_replicas_per_node` spreads {spec.name} over several nodes"
+        for rule in placement.affinities:
+            is_other = rule.service != spec.name or most > 1
+            if rule.is_required and rule.is_apart and is_other and rule.service in names:
+                yield f"{spec.name} must keep apart from {rule.service}"
+    for spec in lasting:
+        for port in fixed_ports(spec.task):
+            if most_replicas(spec) > 1:
+                yield f"each replica of {spec.name} needs port {port.published} of its host"
+            for other in (one for one, _ in ports.of(port) if one is not spec):
+                yield f"{spec.name} and {other.name} both need port {port.published} of their host"
+
+
+def data_of(view: View, group: Group) -> Mapping[NodeId, Sequence[str]]:
     """Return the volumes and paths for which the members' first slots wait, by their nodes."""
+    tables = view.held_volumes, view.nodes, view.services, view.clock_ms
+    return _kept(group, "data", tables, lambda: _data_of(view, group))
+
+
+def _data_of(view: View, group: Group) -> dict[NodeId, list[str]]:
     found: dict[NodeId, list[str]] = {}
     for spec in group.members:
         held = view.held_volumes.get(f"{spec.name}.1")
@@ -91,7 +152,7 @@ def _unnamed_of(view: View, group: Group) -> dict[NodeId, list[str]]:
         node = view.nodes.get(held.node_id)
         if node is None or node.state is NodeState.DOWN or 0 < node.drain_by_ms <= view.clock_ms:
             continue
-        if suits_all(group)(node):
+        if node.id in common_nodes(view, group):
             found.setdefault(node.id, []).append(held.key)
     return found
 
@@ -106,25 +167,31 @@ def _data_names(spec: ServiceSpec) -> set[str]:
 def tasks_in(view: View, group: Group) -> Iterator[Task]:
     """Yield all tasks of the members, also those that have ended."""
     for name in group.names:
-        job, service_id = view.job_named(name), view.service_ids.get(name)
-        ids = view.runs_by_job.get(job.id, ()) if job else [service_id] if service_id else ()
-        yield from (view.tasks[one] for own in ids for one in view.tasks_by_service.get(own, ()))
+        yield from tasks_named(view, name)
+
+
+def tasks_named(view: View, name: str) -> Iterator[Task]:
+    """Yield all tasks of the service, or of the runs of the job, with this name."""
+    job, service_id = view.job_named(name), view.service_ids.get(name)
+    ids = view.runs_by_job.get(job.id, ()) if job else [service_id] if service_id else ()
+    yield from (view.tasks[one] for own in ids for one in view.tasks_by_service.get(own, ()))
 
 
 def is_apart(view: View, task: Task) -> bool:
     """Return whether the task runs where its group cannot join it.
 
     That is so if the group's data is on another node, or a member's constraints exclude this one.
+    If the data is on several nodes, no move can join the group.
     """
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id or NodeId(""))
     if service is None or node is None or (group := group_of(view, service)) is None:
         return False
     data = data_of(view, group)
-    return node.id not in data if data else not suits_all(group)(node)
+    return len(data) < 2 and node.id not in (data or common_nodes(view, group))
 
 
 def company_in_words(group: Group, name: str) -> str:
     """Return with which services a member runs on one node and why, as a part of a sentence."""
-    others = [one for one in group.names if one != name]
-    more = f" and {len(others) - 3} more" if len(others) > 3 else ""
+    others = [one for one in group.names[:4] if one != name]
+    more = f" and {len(group.names) - 4} more" if len(group.names) > 4 else ""
     return f"runs with {', '.join(others[:3])}{more}, since they {group.reasons(name)}"

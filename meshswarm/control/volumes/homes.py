@@ -18,14 +18,14 @@ from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
 from meshswarm.control.ties.choice import first_node, node_in_use
 from meshswarm.control.ties.finding import Group
-from meshswarm.control.ties.groups import company_in_words, data_of, group_of, suits_all
+from meshswarm.control.ties.groups import common_nodes, company_in_words, data_of, group_of
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.host_volumes import data_for, held_by, is_given_up, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.task import Task
+from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -46,22 +46,38 @@ def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Ho
         return home
     name, decided = owner_of(state.view, service), len(state.commands)
     if state.group_home is None or state.group_home[0] != (name, home, decided):
-        state.group_home = (name, home, decided), _group_home(state, group, name, home)
-    return state.group_home[1]
+        state.group_home = (name, home, decided), _group_home(state, group, name, spec, home)
+    together = state.group_home[1]
+    is_apart = home is not None and home.unnamed and home.nodes != together.nodes
+    return home if is_apart and _restarts_by_itself(state, service, slot) else together
 
 
-def _group_home(state: PassState, group: Group, name: str, liked: Home | None) -> Home:
+def _restarts_by_itself(state: PassState, service: Service, slot: int) -> bool:
+    """Return whether the slot's next task follows a crash or a reboot, and no act of a user."""
+    rows = state.slots_of(service.id).rows_of((slot,))
+    placed = (task for task in rows if task.node_id is not None)
+    last = max(placed, key=lambda task: task.fencing.index, default=None)
+    if last is None or last.revision != service.revision:
+        return False
+    return last.desired <= DesiredState.RUNNING and last.status.state.is_terminal
+
+
+def _group_home(
+    state: PassState, group: Group, name: str, spec: TaskSpec, liked: Home | None
+) -> Home:
     """Return the node of the named member's group. `liked` is where the slot would rather start."""
     view, company = state.view, company_in_words(group, name)
     if data := data_of(view, group):
-        node_id = min(data)  # several only if the members ran apart before they were tied
+        # There are several nodes only if the members ran apart before they were tied.
+        suited = suits(spec) or bool
+        able = [one for one in data if not is_lost(view, one) and suited(view.nodes[one])]
+        node_id = min(able or data)
         nodes = frozenset((node_id,))
         places = tuple((one, nodes) for one in data[node_id])
         return Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
     in_use = node_in_use(state, group)
     chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
-    suited = (node.id for node in filter(suits_all(group), view.nodes.values()))
-    nodes = frozenset((chosen,) if chosen else suited)
+    nodes = frozenset((chosen,)) if chosen else common_nodes(view, group)
     return Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)
 
 

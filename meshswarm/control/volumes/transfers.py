@@ -4,6 +4,7 @@ The agents take the other steps. `transfer_locks` keeps new tasks from starting 
 """
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.task import DesiredState, Reason, Task
@@ -25,6 +26,7 @@ def drive_transfers(state: PassState) -> None:
     """Take the next step of each unfinished transfer, if it is the leader's."""
     for row in unfinished(state.view):
         _stop_on_replaced(state, row)
+        _stop_left_behind(state, row)
         if not row.phase.is_open:
             if row.worker not in state.view.nodes:
                 state.do(AdvanceTransfer(id=row.id, phase=row.phase))
@@ -46,6 +48,21 @@ def _stop_on_replaced(state: PassState, row: VolumeTransfer) -> None:
     is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
     if is_decided and row.replaces is not None and not is_lost(state.view, row.replaces):
         _ask_to_stop(state, tasks_using(state.view, row.replaces, row.names))
+
+
+def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
+    """Stop the tied tasks whose unnamed volumes would keep them on the source of a move."""
+    if row.kind is not TransferKind.MOVE or row.phase is not TransferPhase.CLEANING:
+        return
+    view, left = state.view, []
+    for task in view.tasks_on(row.source):
+        service = view.services.get(task.service_id)
+        if service is None or service.spec.mode.is_job or not task.status.has_unnamed_volumes:
+            continue
+        data = data_of(view, group) if (group := group_of(view, service)) else {}
+        if row.source not in data and not {*row.names}.isdisjoint(data.get(row.target, ())):
+            left.append(task)
+    _ask_to_stop(state, left)
 
 
 def _ask_to_stop(state: PassState, tasks: list[Task]) -> None:

@@ -1,6 +1,7 @@
 """What ties the services of a file to each other."""
 
 import pytest
+from attrs import evolve
 
 from meshswarm.control.ties.finding import groups_of
 from tests.support.one_host import stack_of
@@ -80,3 +81,21 @@ def test_a_group_takes_in_the_services_that_the_scheduler_keeps_beside_a_member(
         other="volumes: ['cache:/cache']",
     )
     assert list(tied(stack)) == ["db shipper sidecar web"]
+
+
+@pytest.mark.parametrize(
+    ("name", "reasons"), [("host", ["meet in the host's network"]), ("bridge", []), ("none", [])]
+)
+def test_the_engines_own_networks_were_not_made_by_hand(name, reasons):
+    top, inside = f"networks: {{own: {{external: true, name: {name}}}}}", "networks: [own]"
+    shop = stack_of(top, one=inside, two=inside, many=f"{inside}, deploy: {{replicas: 2}}")
+    groups = groups_of([*shop.services, *stack_of(top, "bank", web=inside).services])
+    assert [(one.names, one.reasons()) for one in groups] == [
+        (("shop_one", "shop_two"), reason) for reason in reasons
+    ]
+
+
+def test_services_without_a_stack_are_tied_only_within_the_stack_of_their_names():
+    stacks = (stack_of("", name, a="network_mode: host", b="network_mode: host") for name in "xy")
+    loose = [evolve(one, stack=None) for stack in stacks for one in stack.services]
+    assert [one.names for one in groups_of(loose)] == [("x_a", "x_b"), ("y_a", "y_b")]

@@ -1,11 +1,14 @@
 """Tied services start, stay and move together."""
 
+import cProfile
+
 import pytest
 from attrs import evolve
 
 from meshswarm.control.scheduling.rebalance import plan
+from meshswarm.control.ties.groups import groups_in, obstacle
 from meshswarm.model.task import Reason, TaskState, TaskStatus
-from meshswarm.store.commands import PutStack, ReportTasks, TaskReport
+from meshswarm.store.commands import PutStack, RemoveStack, ReportTasks, TaskReport
 from tests.support.one_host import Hosts, docker_node, on, stack_of
 
 SUBNET = "networks: {default: {ipam: {config: [{subnet: 172.28.5.0/24}]}}}"
@@ -102,3 +105,99 @@ def test_a_group_moves_on_until_it_finds_the_network_that_one_node_has(hosts):
                 hosts.propose(ReportTasks(node_id=task.node_id, reports=(report,)))
     hosts.settle()
     assert hosts.where() == {"c"}
+
+
+def test_a_member_that_no_node_suits_does_not_scatter_the_others(hosts):
+    hosts.deploy(SUBNET, web="", cache="", worker="", db=on("not-yet-there"))
+    assert (len(hosts.where("web", "cache", "worker")), hosts.where("db")) == (1, {None})
+
+
+def test_a_member_whose_constraint_excludes_the_data_keeps_running(hosts):
+    top = f"{PROXY}\nvolumes: {{data: {{}}}}"
+    hosts.deploy(top, app=f"{DB}, networks: [proxy], {on('a')}")
+    hosts.deploy(top, app=f"{DB}, networks: [proxy]")
+    hosts.deploy(PROXY, "edge", proxy=f"networks: [proxy], {on('c')}")
+    assert (hosts.where("app"), hosts.where("proxy")) == ({"a"}, {"c"})
+    assert not hosts.view.leaving
+
+
+def test_no_task_moves_for_a_group_whose_data_is_on_several_nodes(hosts):
+    top, free = f"{PROXY}\nvolumes: {{one: {{}}, two: {{}}}}", "meshswarm.together: 'false'"
+
+    def deploy(labels):
+        rest = f"networks: [proxy], deploy: {{labels: {{{labels}}}}}"
+        hosts.deploy(
+            top, x=f"volumes: ['one:/d'], {rest}", y=f"volumes: ['two:/d'], {rest}", z=rest
+        )
+
+    deploy(free)
+    tasks = set(hosts.view.tasks)
+    deploy("")
+    assert (len(hosts.where()), set(hosts.view.tasks)) == (3, tasks)
+
+
+def test_a_new_member_avoids_a_lost_node_if_the_data_is_on_several(hosts):
+    top = f"{PROXY}\nvolumes: {{data: {{}}}}"
+    for name in "ab":
+        hosts.deploy(top, name, app=f"{DB}, {on(name)}")
+        hosts.deploy(top, name, app=f"{DB}, networks: [proxy]")
+    hosts.lose("a")
+    hosts.propose(PutStack(spec=stack_of(PROXY, web="networks: [proxy]")))
+    hosts.control()
+    assert hosts.where("web") == {"b"}
+
+
+@pytest.mark.parametrize("db", ["adb", "zdb"])
+def test_a_group_returns_to_the_external_volume_of_any_member(hosts, db):
+    top = f"{SUBNET}\nvolumes: {{data: {{external: true}}}}"
+    others = {f"web{number}": "" for number in range(5)}
+    hosts.deploy(top, **others, **{db: f"{DB}, {on('c')}"})
+    hosts.propose(RemoveStack(name="shop"))
+    hosts.settle()
+    hosts.deploy(top, **others, **{db: DB})
+    assert hosts.where() == {"c"}
+
+
+HOST_PORT = "ports: [{target: 80, published: 80, mode: host}]"
+
+
+@pytest.mark.parametrize(
+    ("services", "words"),
+    [
+        ({"web": f"{HOST_PORT}, deploy: {{replicas: 2}}", "db": ""}, "each replica of shop_web"),
+        ({"web": HOST_PORT, "db": HOST_PORT}, "shop_db and shop_web both need port 80"),
+        (
+            {
+                "web": "deploy: {placement: {max_replicas_per_node: 1}}, x-meshswarm: "
+                "{autoscale: {min: 1, max: 3, target: {cpu: 70%}}}",
+                "db": "",
+            },
+            "`max_replicas_per_node` spreads shop_web",
+        ),
+    ],
+)
+def test_tasks_that_cannot_share_a_node_are_an_obstacle(hosts, services, words):
+    hosts.deploy(SUBNET, **services)
+    assert words in obstacle(groups_in(hosts.view)["shop_web"], hosts.view.nodes.values())
+    assert None not in hosts.where()
+
+
+def test_a_task_leaves_a_drained_node_once_its_tie_to_the_data_ends(hosts):
+    hosts.deploy(WITH_VOLUME, web="", cache="", db=DB)
+    (first,) = hosts.where()
+    hosts.drain(first)
+    free = "x-meshswarm: {placement: {together: false}}"
+    hosts.deploy(WITH_VOLUME, web="", cache="", db=f"{DB}, {free}")
+    assert first not in hosts.where("web", "cache")
+
+
+@pytest.mark.parametrize("body", ["networks: [proxy], ", ""])
+def test_the_work_grows_with_the_number_of_tied_services(body):
+    def calls(size):
+        hosts, profile = Hosts(), cProfile.Profile()
+        services = {f"s{n}": f"{body}volumes: ['/srv/{n // 2}:/d']" for n in range(size)}
+        hosts.propose(PutStack(spec=stack_of(PROXY, **services)))
+        profile.runcall(hosts.control)
+        return sum(one.callcount for one in profile.getstats())
+
+    assert calls(80) < 5 * calls(20)

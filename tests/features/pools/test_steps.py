@@ -5,18 +5,20 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
+from meshswarm.features.pools.decide.room import Room
 from meshswarm.features.pools.decide.steps import DRAIN_MS, decide_pool
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.model.node_pool import PoolPhase
+from meshswarm.model.node_pool import PoolPhase, PoolSpec
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import Mode
+from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.topics.members import RemoveMember, SetMemberRole
-from meshswarm.store.topics.pools import RemovePool, StepPool
+from meshswarm.store.topics.pools import PutPool, RemovePool, StepPool
 from tests.support.builders import node
-from tests.support.pool_world import IDLE_MS, JOIN_MS, World, constrained, draining, grown
+from tests.support.one_host import Hosts, docker_node
+from tests.support.pool_world import IDLE_MS, JOIN_MS, OFFER, World, constrained, draining, grown
 
 
 def test_a_pool_adds_the_nodes_that_waiting_tasks_need_and_counts_those_on_their_way():
@@ -256,3 +258,14 @@ def test_a_pool_with_nodes_is_deleted_only_on_request_and_bad_settings_are_refus
         world.do(RemovePool(name="p"))
     world.do(RemovePool(name="p", keeps_nodes=True))
     assert {Availability.ACTIVE} == {one.availability for one in world.view.nodes.values()}
+
+
+def test_a_pool_grows_for_tied_services_that_no_node_takes():
+    hosts = Hosts(docker_node("a"))
+    hosts.drain("a")
+    hosts.deploy("networks: {default: {enable_ipv6: true}}", web="", db="")
+    spec = PoolSpec(
+        provider=("x",), max_nodes=3, offer=evolve(OFFER, runtimes=(RuntimeKind.DOCKER,))
+    )
+    hosts.propose(PutPool(name="p", spec=spec))
+    assert 1 == Room(hosts.view, hosts.now_ms).demand(hosts.view.node_pools["p"]).nodes

@@ -153,7 +153,8 @@ class Room:
                 )
         for task in filter(self._is_placed_alone, tasks):
             home = home_of_task(self._state, task)
-            if home is None or not home.is_firm:
+            # A group without data and without tasks can begin on a new node.
+            if home is None or not home.is_firm or not (home.places or home.is_own):
                 yield task
 
     def _is_placed_alone(self, task: Task) -> bool:
