@@ -7,13 +7,14 @@ which a task writes counts as a volume, and has its path as its name.
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import followers_of
-from meshswarm.control.ties.groups import data_of, group_of
+from meshswarm.control.ties.groups import data_of, group_of, tasks_named
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
-from meshswarm.model.task import Task, TaskState
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.store.commands import SetDesired
 from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import Key, Table, View
@@ -69,7 +70,7 @@ def note_volumes(state: PassState, dirty: frozenset[Key] | None) -> None:
     """Record which volumes the tasks that ran have used, unless that is known."""
     noted = 0
     for task in _tasks_with_volumes(state.view, dirty):
-        command = _news(state.view, task)
+        command = _news(state.view, task) or _renewal(state.view, task)
         if command is None:
             continue
         if noted >= MOST_NOTED:
@@ -150,6 +151,25 @@ def _news(view: View, task: Task) -> HoldVolumes | None:
     )
 
 
+def _renewal(view: View, task: Task) -> SetDesired | None:
+    """Return the command that replaces a task if its slot's data was forgotten before its start.
+
+    The store records no volumes of a task that was placed before that, so its new data would bind
+    nobody. The successor is placed later.
+    """
+    service = view.services.get(task.service_id)
+    if service is None or task.node_id is None or task.status.state >= TaskState.RUNNING:
+        return None
+    held = view.held_volumes.get(f"{owner_of(view, service)}.{slot_of(task)}")
+    if held is None or task.fencing.index >= held.placed_at or not was_forgotten(view, held.key):
+        return None
+    names = data_for(service.spec, view.spec_of(task).task, held.slot).keys()
+    if not task.is_live or is_lost(view, task.node_id) or names <= names_on(held, task.node_id):
+        return None
+    # With this reason, even a task whose restart condition is none gets a successor.
+    return SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=Reason.VOLUME_TRANSFER)
+
+
 def _former_owner(view: View, task: Task) -> str:
     """Return the owner of the volumes of a task whose service has been removed.
 
@@ -165,10 +185,7 @@ def tasks_of_forgotten(view: View, changed: frozenset[Key]) -> frozenset[Key]:
     for table, key in changed:
         if table is not Table.HELD_VOLUMES or not was_forgotten(view, key):
             continue
-        service_id = view.service_ids.get(key.rpartition(".")[0])
-        if service_id is not None:
-            tasks = view.tasks_by_service.get(service_id, ())
-            found |= {(Table.TASKS, task_id) for task_id in tasks}
+        found |= {(Table.TASKS, task.id) for task in tasks_named(view, key.rpartition(".")[0])}
     return frozenset(found)
 
 

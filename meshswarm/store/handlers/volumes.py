@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import is_path
+from meshswarm.model.host_data import is_path, path_of
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
@@ -153,10 +153,10 @@ def in_use(view: View, node_id: NodeId, names: Set[str]) -> list[tuple[str, list
 
 
 def _mounted(view: View, task: Task) -> Iterator[str]:
-    """Yield the names of the volumes that the task mounts."""
+    """Yield the names of the volumes and paths that the task mounts."""
     for mount in view.spec_of(task).task.mounts:
-        if mount.kind is MountKind.VOLUME and mount.source:
-            yield name_for(mount.source, task.service_name, slot_of(task))
+        if source := mount.source if mount.kind is MountKind.VOLUME else path_of(mount):
+            yield name_for(source, task.service_name, slot_of(task))
 
 
 def _names_on(held: HeldVolumes, node_id: NodeId) -> frozenset[str]:

@@ -3,7 +3,7 @@
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import fenced, is_path, path_of
+from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
@@ -45,7 +45,10 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
     }
     rows = (view.held_volumes[key] for key in keys if key in view.held_volumes)
     there = {name for row in rows for name in names_on(row, task.node_id)}
-    sources = (path_of(one) or one.source or "" for one in view.spec_of(task).task.mounts)
+    # A volume with a `device` only points to its data, so the engine can create it again.
+    mounts = view.spec_of(task).task.mounts
+    holding = (one for one in mounts if not is_shared(one) and "device" not in one.driver_options)
+    sources = (path_of(one) or one.source or "" for one in holding)
     return tuple(sorted(there & {name_for(one, task.service_name, slot) for one in sources}))
 
 

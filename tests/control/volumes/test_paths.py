@@ -167,3 +167,35 @@ def test_a_running_task_gets_its_fence_when_it_becomes_the_only_writer(hosts):
         feed.publish(applied.view, applied.changed)
         (again,) = sent.next(*watch.take()).upserts
     assert (again.task.id, again.spec.stop_after_s) == (task.id, 20)
+
+
+def test_the_path_of_a_running_task_is_forgotten_only_by_force(hosts):
+    hosts.deploy(db=f"{DB}, {on('a')}")
+    refused = hosts.propose(ForgetVolumes(node_id=hosts.row("a").id, names=("/srv/db",))).error
+    assert refused.message == "shop_db.1 runs on a with its volumes: /srv/db"
+
+
+@pytest.mark.parametrize("more", ["", ", restart: 'no'"])
+@pytest.mark.parametrize(("db", "name"), [(VOLUME, "shop_data"), (DB, "/srv/db")])
+def test_data_that_begins_anew_after_a_forget_binds_its_slot(hosts, db, name, more):
+    hosts.deploy(LOCAL, db=db + more)
+    movable = hosts.movable
+    hosts.movable = lambda: [task for task in movable() if not task.is_live]  # the data is gone
+    hosts.deploy(LOCAL, db=f"{db}{more}, user: nobody")
+    node_id = assignment(hosts).task.node_id
+    assert hosts.propose(ForgetVolumes(node_id=node_id, names=(name,))).error is None
+    hosts.movable = movable
+    hosts.settle()
+    task, held = assignment(hosts).task, hosts.view.held_volumes["shop_db.1"]
+    assert (task.status.state, held.node_id) == (TaskState.RUNNING, task.node_id)
+    assert held.names == (name,)
+
+
+@pytest.mark.parametrize(
+    "top", [NFS, "volumes: {data: {driver_opts: {type: none, o: bind, device: /srv/db}}}"]
+)
+def test_no_task_waits_for_a_volume_whose_data_lies_outside_of_it(hosts, top):
+    hosts.deploy(LOCAL, db=f"{VOLUME}, {on('a')}")
+    hosts.movable = list
+    hosts.deploy(top, db=f"{VOLUME}, {on('a')}", web=f"{VOLUME}, {on('a')}")
+    assert assignment(hosts, "shop_web").kept_volumes == ()
