@@ -72,13 +72,16 @@ def chromium() -> Iterator[str]:
 
 
 class ByHosts(LoadScopeScheduling):
-    """Runs files with hosts of their own beside all other tests, which share this machine's engine
-    and run one after the other. `test_engine.py` compares this machine's network."""
+    """Runs each file with hosts of its own, and the tests of the dashboard, beside all other tests.
+    Those share this machine's engine or compare its network, and run one after the other."""
 
     def _split_scope(self, nodeid: str) -> str:
         file = nodeid.partition("::")[0]
-        has_hosts = file.startswith("tests/rig/") and file != "tests/rig/test_engine.py"
-        return file if has_hosts else "this machine"
+        if file.startswith("tests/api/dashboard/"):
+            return "browser"
+        has_hosts = file.startswith(("tests/rig/", "tests/chaos/"))
+        compares = file in ("tests/rig/test_engine.py", "tests/chaos/test_rig.py")
+        return file if has_hosts and not compares else "this machine"
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -26,6 +26,7 @@ MANY = "import pytest\n@pytest.mark.parametrize('n', range(4))\n" + ONCE.strip()
 CRASH = "import os\ndef test_crash(): os._exit(1)\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "code", "end"),
     [

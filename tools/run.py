@@ -162,10 +162,10 @@ def test_all() -> int:
     )
     checked = check(())
     # One process more than cores: the slow tests mostly wait.
-    spread = ("-n", str(CORES + 1), *SPREAD)
+    processes = ("-n", str(CORES + 1))
     others = (f"--ignore={folder}" for folder in COMPUTING)
-    most = run_part(("-m", "pytest"), *spread, *others, *here)
-    by_hosts = ("-n", "2", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
+    most = run_part(("-m", "pytest"), *processes, *SPREAD, *others, *here)
+    by_hosts = ("-n", "3", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
     alone = run_part(WITH_ENGINE, *by_hosts, "-m", f"({ALONE}) and not long")
     computed = computing()
     return worst(checked, most(), alone(), computed, name_failed_tests())
