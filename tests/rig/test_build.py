@@ -11,9 +11,10 @@ import pytest
 
 from tests.rig.test_services import are_ready
 from tests.support.build_projects import write
-from tests.support.dev import Dev, command, eventually
+from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.registry import HOST, PASSWORDS, USER, Registry
+from tools.bench.lab import command
 from tools.rig.fleet import Fleet, fleet
 
 pytestmark = pytest.mark.engines
