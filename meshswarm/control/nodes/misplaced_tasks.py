@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from meshswarm.control.nodes.drain import meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
-from meshswarm.control.ties.groups import all_groups, is_apart, tasks_in
+from meshswarm.control.ties.groups import all_groups, groups_in, is_apart, rejections, tasks_in
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task
@@ -72,14 +72,23 @@ def _follow_company(state: PassState, changed: frozenset[Key] | None) -> None:
 
 def _join_groups(state: PassState, changed: frozenset[Key] | None) -> None:
     """Mark tasks for replacement if the services that they are tied to cannot join them."""
-    if changed is not None and all(table not in _OF_GROUPS for table, _ in changed):
-        return
     view = state.view
+    is_of_groups = changed is None or any(table in _OF_GROUPS for table, _ in changed)
+    if not is_of_groups and not _has_rejected_member(view, changed or ()):
+        return
     tasks = (task for group in all_groups(view) for task in tasks_in(view, group))
     if found := sorted(
         t.id for t in tasks if _may_leave(view, t) and is_apart(view, t) and not held_by(view, t)
     ):
         state.do(MoveTasks(task_ids=tuple(found)))
+
+
+def _has_rejected_member(view: View, changed: Iterable[Key]) -> bool:
+    """Return whether a task has changed of a tied service that some node has rejected."""
+    groups = groups_in(view)
+    keys = (key for table, key in changed if table is Table.TASKS) if groups else ()
+    names = {task.service_name for key in keys if (task := view.tasks.get(TaskId(key)))}
+    return any(name in groups and rejections(view, name) for name in names)
 
 
 def _may_leave(view: View, task: Task) -> bool:

@@ -11,13 +11,16 @@ from meshswarm.ids import NodeId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.task import Task
+from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.lookups.ports import PortUsers
 from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
 
 T = TypeVar("T")
+
+_LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
+"""The reasons with which a node rejects a task because it lacks a network or a path."""
 
 _recent: Sequence[tuple[object, object, object, Mapping[str, Group]]] = ()
 """The groups of the last few views, each after the three tables from which they follow. A pass asks
@@ -177,17 +180,52 @@ def tasks_named(view: View, name: str) -> Iterator[Task]:
     yield from (view.tasks[one] for own in ids for one in view.tasks_by_service.get(own, ()))
 
 
+def rejections(view: View, name: str) -> dict[NodeId, int]:
+    """Return the nodes that have rejected the member as it is now, and do not run it.
+
+    Each has the time of that task. A network or a path may exist on one node only, so the member
+    tries one node after another.
+    """
+    found: dict[NodeId, int] = {}
+    for task in tasks_named(view, name):
+        is_rejected = task.status.state is TaskState.REJECTED and task.status.reason in _LACKING
+        service = view.services.get(task.service_id) if is_rejected else None
+        if service is not None and task.node_id is not None and task.revision == service.revision:
+            found[task.node_id] = max(found.get(task.node_id, 0), task.created_at_ms)
+    working = _running_on(view, name) if found else set()
+    return {node_id: at_ms for node_id, at_ms in found.items() if node_id not in working}
+
+
+def _running_on(view: View, name: str) -> set[NodeId]:
+    live = (task for task in tasks_named(view, name) if task.is_live)
+    return {t.node_id for t in live if t.node_id and t.status.state is TaskState.RUNNING}
+
+
+def _given_up(view: View, group: Group) -> set[NodeId]:
+    """Return the nodes that have rejected a member which now runs on a node that rejected none."""
+
+    def compute() -> set[NodeId]:
+        lacking = {name: nodes for name in group.names if (nodes := rejections(view, name))}
+        bad = {node_id for nodes in lacking.values() for node_id in nodes}
+        services = (name for name in lacking if name in view.service_ids)
+        return bad if any(_running_on(view, name) - bad for name in services) else set()
+
+    return _kept(group, "given up", (view.tasks,), compute)
+
+
 def is_apart(view: View, task: Task) -> bool:
     """Return whether the task runs where its group cannot join it.
 
-    That is so if the group's data is on another node, or a member's constraints exclude this one.
+    That is so if the group's data is on another node, or if a member cannot run on this one.
     If the data is on several nodes, no move can join the group.
     """
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id or NodeId(""))
     if service is None or node is None or (group := group_of(view, service)) is None:
         return False
     data = data_of(view, group)
-    return len(data) < 2 and node.id not in (data or common_nodes(view, group))
+    if data:
+        return len(data) == 1 and node.id not in data
+    return node.id not in common_nodes(view, group) or node.id in _given_up(view, group)
 
 
 def company_in_words(group: Group, name: str) -> str:

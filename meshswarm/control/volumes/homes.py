@@ -75,7 +75,7 @@ def _group_home(
         nodes = frozenset((node_id,))
         places = tuple((one, nodes) for one in data[node_id])
         return Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
-    in_use = node_in_use(state, group)
+    in_use = node_in_use(state, group, name)
     chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
     nodes = frozenset((chosen,)) if chosen else common_nodes(view, group)
     return Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)

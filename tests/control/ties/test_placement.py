@@ -201,3 +201,36 @@ def test_the_work_grows_with_the_number_of_tied_services(body):
         return sum(one.callcount for one in profile.getstats())
 
     assert calls(80) < 5 * calls(20)
+
+
+def with_path_on(hosts, nodes, *, is_late):
+    """Let agents work; only these nodes have the path of `db`, which may be the last to start."""
+    for _ in range(60):
+        hosts.now_ms += 3_000
+        hosts.control()
+        others = [task for task in hosts.movable() if task.service_name != "shop_db"]
+        for task in others if is_late and others else hosts.movable():
+            is_missing = task not in others and hosts.view.nodes[task.node_id].name not in nodes
+            if is_missing and task.is_live:
+                hosts.report(task, TaskState.REJECTED, Reason.MOUNT_FAILED)
+            else:
+                hosts.step(task)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_group_follows_a_member_to_the_only_node_with_its_path(hosts, is_late):
+    hosts.propose(PutStack(spec=stack_of(SUBNET, web="", cache="", db="volumes: ['/m:/m:ro']")))
+    with_path_on(hosts, "c", is_late=is_late)
+    assert hosts.where() == {"c"}
+
+
+def test_a_path_that_no_node_has_moves_no_other_member(hosts):
+    hosts.deploy(SUBNET, web="", cache="")
+    first = hosts.where()
+    for user in ("one", "two"):
+        stack = stack_of(SUBNET, web=f"user: {user}", cache="", db="volumes: ['/typo:/m:ro']")
+        hosts.propose(PutStack(spec=stack))
+        with_path_on(hosts, "", is_late=False)
+        assert hosts.where("web", "cache") == first
+    hosts.deploy(SUBNET, web="user: two", cache="", db="")
+    assert hosts.where() == first
