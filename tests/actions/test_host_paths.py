@@ -177,5 +177,15 @@ def test_what_stays_within_one_host_is_warned_of(top, services, warning):
     assert warning in line
 
 
+def test_a_service_that_reads_the_path_of_another_stack_is_told_how_to_join_it():
+    hosts, player = Hosts(), "volumes: ['/mnt/media:/media:ro']"
+    hosts.deploy("", "arr", tv=f"volumes: ['/mnt/media/tv:/tv'], {on('c')}")
+    assert "mounts /mnt/media/tv, where arr_tv keeps data" in checked(hosts, player=player)
+    joined = f"{player}, x-meshswarm: {{placement: {{affinity: [arr_tv]}}}}"
+    assert checked(hosts, player=joined) == ""
+    hosts.deploy(player=joined)
+    assert hosts.where() == {"c"}
+
+
 def test_a_global_service_sees_every_engine():
     assert checked(Hosts(), agent="volumes: ['/run/docker.sock:/s'], deploy: {mode: global}") == ""

@@ -19,7 +19,15 @@ from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import SHARED_PATHS, TOGETHER, data_paths, path_of
+from meshswarm.model.host_data import (
+    SHARED_PATHS,
+    TOGETHER,
+    data_paths,
+    is_of_host,
+    is_shared_path,
+    is_within,
+    path_of,
+)
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
@@ -94,6 +102,7 @@ def check_ties(
             )
         )
     warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
+    warn(tell, _paths_of_other_stacks(view, specs))
 
 
 def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
@@ -162,6 +171,32 @@ def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
                 "and each host has its own files there. Run one replica, or constrain it to one "
                 "node; or list shared storage in `x-meshswarm.volumes.shared_paths`"
             )
+
+
+def _paths_of_other_stacks(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a sentence for each service that mounts the data of another stack, unless it says where
+    it runs. Stacks are not tied by paths, since unrelated ones often use the same."""
+    writers = [(other, path) for other in specs_in(view) for path in _binding(other)]
+    for spec in (one for one in specs if any(map(path_of, one.task.mounts))):
+        if spec.mode.is_global or spec.task.constraints or spec.task.placement.affinities:
+            continue
+        seen = (
+            (one, path) for one, path in writers if one.stack != spec.stack and _sees(spec, path)
+        )
+        for other, path in sorted(seen, key=lambda pair: (pair[0].name, pair[1]))[:1]:
+            yield (
+                f"{spec.name} mounts {path}, where {other.name} keeps data on its own node. To see "
+                f"these files, write `x-meshswarm: {{placement: {{affinity: [{other.name}]}}}}`"
+            )
+
+
+def _sees(spec: ServiceSpec, data: str) -> bool:
+    """Return whether the service mounts that data, a part of it, or a folder around it."""
+    return any(
+        is_within(path, data) or (is_within(data, path) and not is_of_host(path))
+        for path in map(path_of, spec.task.mounts)
+        if path and not is_shared_path(spec, path)
+    )
 
 
 def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:

@@ -31,7 +31,8 @@ def slot_of(task: Task) -> str:
 def kept_for(view: View, task: Task) -> tuple[str, ...]:
     """Return the volumes and paths with data that the task expects on its node.
 
-    An earlier task of the slot has used them there, or the first slot of a service of its stack.
+    An earlier task of the slot has used them there, or the first slot of a service of its stack; or
+    they were restored there.
     """
     service = view.services.get(task.service_id)
     if service is None or task.node_id is None or not view.held_volumes:
@@ -39,17 +40,17 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
     if service.spec.on_lost_node is LostNode.EMPTY:
         return ()
     slot, others = slot_of(task), view.services_by_stack.get(service.spec.stack or "", ())
-    keys = {
-        f"{owner_of(view, service)}.{slot}",
-        *(f"{view.services[one].spec.name}.1" for one in others),
-    }
-    rows = (view.held_volumes[key] for key in keys if key in view.held_volumes)
-    there = {name for row in rows for name in names_on(row, task.node_id)}
     # A volume with a `device` only points to its data, so the engine can create it again.
     mounts = view.spec_of(task).task.mounts
     holding = (one for one in mounts if not is_shared(one) and "device" not in one.driver_options)
-    sources = (path_of(one) or one.source or "" for one in holding)
-    return tuple(sorted(there & {name_for(one, task.service_name, slot) for one in sources}))
+    names = {name_for(path_of(one) or one.source or "", task.service_name, slot) for one in holding}
+    keys = {
+        f"{owner_of(view, service)}.{slot}",
+        *(f"{view.services[one].spec.name}.1" for one in others if names),
+        *(f"{name}.{RESTORED}" for name in names),
+    }
+    rows = (view.held_volumes[key] for key in keys if key in view.held_volumes)
+    return tuple(sorted(names & {name for row in rows for name in names_on(row, task.node_id)}))
 
 
 def running_spec(view: View, task: Task) -> TaskSpec:

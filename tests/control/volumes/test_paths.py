@@ -6,9 +6,12 @@ from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.features.volume_transfers.decide import plan_move
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.assignments import SentAssignments, assignments_of
 from meshswarm.store.commands import ScaleService
+from meshswarm.store.lookups.volumes import RESTORED
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
+from meshswarm.store.view import build_view
 from tests.support.builders import commit
 from tests.support.one_host import Hosts, on
 
@@ -102,6 +105,15 @@ def test_a_volume_does_not_move_away_from_a_path(hosts):
         plan_move(hosts.view, "shop_data", hosts.row("a").id, hosts.row("b"))
     with pytest.raises(Invalid, match="/srv/wal is a path of a host"):
         plan_move(hosts.view, "/srv/wal", hosts.row("a").id, hosts.row("b"))
+
+
+def test_the_first_user_of_a_restored_volume_expects_it(hosts):
+    row = HeldVolumes(
+        service="shop_data", slot=RESTORED, node_id=hosts.row("b").id, names=("shop_data",)
+    )
+    hosts.view, hosts.movable = build_view(hosts.view, held_volumes=[row]), list
+    hosts.deploy(LOCAL, db=VOLUME)
+    assert assignment(hosts).kept_volumes == ("shop_data",)
 
 
 def test_an_agent_learns_which_data_to_expect_and_when_it_is_forgotten(hosts):
