@@ -1,6 +1,8 @@
 """A path of the host binds its slot as a volume does, and shared storage gets one writer."""
 
 import pytest
+from attrs import evolve
+from immutables import Map
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.errors import Conflict, Invalid
@@ -11,7 +13,6 @@ from meshswarm.store.assignments import SentAssignments, assignments_of
 from meshswarm.store.commands import ScaleService
 from meshswarm.store.lookups.volumes import RESTORED
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
-from meshswarm.store.view import build_view
 from tests.support.builders import commit
 from tests.support.one_host import Hosts, on
 
@@ -111,7 +112,7 @@ def test_the_first_user_of_a_restored_volume_expects_it(hosts):
     row = HeldVolumes(
         service="shop_data", slot=RESTORED, node_id=hosts.row("b").id, names=("shop_data",)
     )
-    hosts.view, hosts.movable = build_view(hosts.view, held_volumes=[row]), list
+    hosts.view, hosts.movable = evolve(hosts.view, held_volumes=Map({row.key: row})), list
     hosts.deploy(LOCAL, db=VOLUME)
     assert assignment(hosts).kept_volumes == ("shop_data",)
 
