@@ -1,7 +1,6 @@
 """Commands in a container after its start and before its stop: `post_start`, `pre_stop`."""
 
 import pytest
-from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.containers.hooks import options_of
 from meshswarm.agent.task_record import Exit
@@ -48,16 +47,17 @@ async def test_hooks_run_after_the_start_and_before_the_stop(ground: DockerGroun
 
 async def test_a_failed_hook_hides_no_earlier_warning(ground: DockerGround) -> None:
     name = f"test_{ground.cluster}"
-    mount = Mount(kind=MountKind.VOLUME, source=name, target="/data")
+    ground.client.volumes.create(name, labels={"kept": "old"})
+    mount = Mount(kind=MountKind.VOLUME, source=name, target="/data", labels={"kept": "new"})
     options = service("post_start: [{command: [sh, -c, exit 3]}]").task.options
-    gone = assignment(runs=ground.spec(SLEEP, options=options, mounts=(mount,)))
+    relabelled = assignment(runs=ground.spec(SLEEP, options=options, mounts=(mount,)))
     try:
         async with ground.running() as runtime:
-            await runtime.prepare(evolve(gone, kept_volumes=(name,)))
+            await runtime.prepare(relabelled)
             await runtime.start(T1)
             held = await until(runtime, T1, lambda one: "post_start" in getattr(one, "warning", ""))
             assert held is not None
-            assert f"the volume {name} on node " in held.warning
+            assert f"the volume {name} keeps the labels that it was made with" in held.warning
     finally:
         for container in ground.client.containers.list(all=True, filters={"volume": name}):
             container.remove(force=True)
