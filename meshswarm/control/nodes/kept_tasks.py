@@ -1,10 +1,9 @@
 """Find the tasks that cannot leave a node until a user moves their data, and say how to do that."""
 
 from meshswarm.control.nodes.drain import goes_by_ms
-from meshswarm.control.volumes.homes import forget_command
+from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import is_path
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
@@ -31,15 +30,11 @@ def is_kept(view: View, task: Task) -> bool:
 def way_off(view: View, task: Task) -> str:
     """Return the command that lets a kept task leave its node."""
     assert task.node_id is not None, "a kept task has a node"
-    volumes, node = held_by(view, task), name_of(view, task.node_id)
-    named = [one for one in volumes if one not in view.held_volumes]  # slots stand for unnamed ones
-    is_down = is_lost(view, task.node_id)
-    if is_down or not named:
-        force = "" if is_down else " --force"
-        return f"to give the data up: {forget_command(view, volumes, (task.node_id,))}{force}"
-    if paths := [one for one in named if is_path(one)]:
-        return f"copy {paths[0]} to another node, as `meshswarm help volumes` says"
-    return f"meshswarm volume move {named[0]} --from {node} --to NODE"
+    volumes, is_down = held_by(view, task), is_lost(view, task.node_id)
+    if not is_down and (move := move_advice(view, volumes, name_of(view, task.node_id))):
+        return move
+    force = "" if is_down else " --force"
+    return f"to give the data up: {forget_command(view, volumes, (task.node_id,))}{force}"
 
 
 def why_node_stays(view: View, node_id: NodeId) -> list[str]:

@@ -287,19 +287,21 @@ def waits_there(view: View, task: Task) -> str:
         said = f"it {company}, and their data ({', '.join(volumes)}) is there"
     if _is_closed(view, task.node_id):
         name = _name(view, task.node_id)
-        return f"{said}; to keep it there: meshswarm node activate {name}{_way_off(view, volumes)}"
+        move = move_advice(view, volumes, name)
+        keep = f"to keep it there: meshswarm node activate {name}"
+        return f"{said}; {keep}; to move it: {move}" if move else f"{said}; {keep}"
     if not is_lost(view, task.node_id):
         return said
     command = forget_command(view, volumes, (task.node_id,))
     return f"{said}; to start it elsewhere without that data: {command}"
 
 
-def _way_off(view: View, volumes: Sequence[str]) -> str:
-    """Return the end of a sentence: how a task leaves a node that is up, together with its data."""
+def move_advice(view: View, volumes: Sequence[str], node: str) -> str:
+    """Return how a user takes these volumes off the named node; "" if all are unnamed."""
     if paths := [one for one in volumes if is_path(one)]:
-        return f"; to move it, copy {paths[0]} to another node as `meshswarm help volumes` says"
+        return f"copy {paths[0]} to another node, as `meshswarm help volumes` says"
     named = [one for one in volumes if one not in view.held_volumes]  # slots stand for unnamed ones
-    return f"; to move it: meshswarm volume move {named[0]} --to NODE" if named else ""
+    return f"meshswarm volume move {named[0]} --from {node} --to NODE" if named else ""
 
 
 def _are(volumes: Sequence[str], unnamed: str) -> str:

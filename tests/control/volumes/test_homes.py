@@ -328,7 +328,7 @@ def test_a_drain_leaves_the_slot_that_has_its_data_there_and_says_so() -> None:
     assert () == decided(before).commands
     assert why_here(before, one, NOW_MS) == (
         "its volume data is there; to keep it there: meshswarm node activate n1; "
-        "to move it: meshswarm volume move data --to NODE"
+        "to move it: meshswarm volume move data --from n1 --to NODE"
     )
 
 
