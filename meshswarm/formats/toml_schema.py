@@ -26,6 +26,8 @@ ENVIRONMENT_PREFIX = "MESHSWARM_"
 FILE_BYTES_MAX = 1 << 20
 """The maximum size of a file. Larger files are refused, for they are not settings."""
 
+_USUAL_BYTES = 1 << 16
+
 
 class TomlFile:
     """A TOML file, and the errors that were found in it so far.
@@ -156,7 +158,9 @@ def decoded(raw: bytes) -> str:
 def _text_of(file: Path, hint: str) -> str:
     try:
         with file.open("rb") as opened:
-            raw = opened.read(FILE_BYTES_MAX + 1)
+            raw = opened.read(_USUAL_BYTES)  # a read allocates all that it may return
+            if len(raw) == _USUAL_BYTES:
+                raw += opened.read(FILE_BYTES_MAX + 1 - _USUAL_BYTES)
     except (FileNotFoundError, NotADirectoryError) as error:
         raise NotFound("no such file", where=str(file), hint=hint) from error
     except PermissionError as error:
