@@ -77,7 +77,7 @@ class _FormerModule:
 
 
 class _ReusedName(SourceFileLoader):
-    """Loads a module that has given up some of its content, or a package with a module's name."""
+    """Loads a module of which a part has moved, or a package with a former module's name."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)

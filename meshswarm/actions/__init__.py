@@ -1,7 +1,7 @@
 """Carry out the changes that users ask for: prepare, check, plan, propose and wait.
 
 An action is a coroutine that takes a `Client`. The command line, the dashboard, Docker's API and
-Python programs all call these, so a rule of the product holds for each of them.
+Python programs all call the same actions, so each rule holds for every front end.
 
 *Invariants:* nothing here prints. Warnings and progress go to a callback as the values of `events`,
 the result is returned, and a refusal is raised before the stack or service is proposed. Only

@@ -48,7 +48,7 @@ class Accepted:
 
 @frozen
 class Progress:
-    """The present state of all slots that a wait is about. It is repeated every second."""
+    """The present state of all slots that the action waits for. It is repeated every second."""
 
     slots: "tuple[SlotProgress, ...]"
 

@@ -88,7 +88,7 @@ def too_large(kind: FileKind, name: str, size: int | None) -> Invalid:
 async def with_templates(
     client: Client, spec: ServiceSpec, skipped: Collection[tuple[FileKind, str]]
 ) -> ServiceSpec:
-    """Return the spec with its uses of stored templates marked, except for the `skipped` files."""
+    """Return the spec with a mark on each file that is stored as a template, unless `skipped`."""
     uses = list(spec.task.files)
     for number, use in enumerate(uses):
         if (use.kind, use.source) not in skipped:

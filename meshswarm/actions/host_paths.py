@@ -103,7 +103,7 @@ async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Lo
 
 
 def _with_special_files(view: View, spec: ServiceSpec, looks: Looks) -> ServiceSpec:
-    """Return the spec with a label for its paths that are sockets or devices, which bind nobody."""
+    """Return the spec with a label that lists its sockets and devices. These bind no task."""
     special = [
         path
         for path in new_paths(view, spec)

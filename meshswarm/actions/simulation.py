@@ -31,7 +31,7 @@ def question_of(
 ) -> Question:
     """Return the question for these events, with the default span and assumptions.
 
-    Raises the error with which a deploy of `stack` would be refused. No registry is asked for it.
+    Raises the error with which a deploy of `stack` would be refused. No registry is asked.
     """
     commands: list[Command] = []
     if stack is not None:

@@ -1,4 +1,4 @@
-"""Add to the core what a cluster can also do, with one folder for each feature.
+"""Add features to the core, with one folder for each feature.
 
 A feature has up to three parts: `decide` has its pure decisions, `leader` runs on the managers, and
 `agent` runs on every node. `access` says who may call its agent. Its rows and commands stay in

@@ -13,7 +13,7 @@ SHARED_PATHS = "meshswarm.shared-paths"
 """The label of a service that lists, with commas, the paths that are the same on all hosts."""
 
 TOGETHER = "meshswarm.together"
-"""The label with which a service (`false`) is kept with no other one (`control.ties`)."""
+"""The label whose value `false` takes a service out of its group (`control.ties`)."""
 
 SPECIAL_FILES = "meshswarm.special-files"
 """The label with the paths at which a deploy has found a socket, a pipe or a device."""
@@ -67,7 +67,7 @@ class PathLook:
 
     content: Content
     identity: str = ""
-    """The same text on all nodes that see the very same folder, since they are on one host."""
+    """Identifies the folder. Nodes on one host see the same folder, and report the same text."""
 
 
 def is_path(name: str) -> bool:
@@ -138,9 +138,9 @@ def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str,
 
 
 def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
-    """Return the spec by which a task runs: with `stop_after` if it alone writes to shared storage.
+    """Return the task's spec, with `stop_after` if the task is the only writer of shared storage.
 
-    Otherwise its successor could start on another node while it still writes to the same files.
+    Without that, a successor could start on another node while the task still writes to the files.
     """
     if not task.mounts or task.stop_after_s is not None or not _writes_shared(service, task):
         return task

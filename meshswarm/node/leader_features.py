@@ -32,7 +32,7 @@ def serve_features(manager: ManagerNode, endpoint: Endpoint) -> None:
 
 
 def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict[str, Work]:
-    """Return the features' work by name. It reaches other nodes through this node's agent."""
+    """Return the features' parts by name. They reach other nodes through this node's agent."""
     sources = sources_of(manager, endpoint, agent.reach)
     return {
         "certificates": CertificateKeeper(manager, endpoint).run,

@@ -188,8 +188,10 @@ def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
 
 
 def _start_collector() -> None:
-    """Turn the garbage collector on. It never checks the present objects, which live as long as the
-    node."""
+    """Turn the garbage collector on.
+
+    It never checks the objects that exist now, because they live as long as the node.
+    """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLD)
     gc.enable()

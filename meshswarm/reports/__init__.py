@@ -1,4 +1,4 @@
-"""Events, names and amounts in words, for the command line and the dashboard. Pure.
+"""Put events and tasks into words, for the command line and the dashboard. Pure.
 
-Tables, colours and pages are left to them.
+These front ends add tables, colours and pages. `formats.wording` formats sizes and durations.
 """

@@ -17,7 +17,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.store.view import View
 
 MAX_WARNINGS = 3
-"""The number of reported warnings of each kind about networks."""
+"""The most warnings about networks that are reported for each kind."""
 
 _SAME_PORT = "pairs of services use the same port"
 

@@ -1,4 +1,4 @@
-"""Tell a client that lacks the right to a change so, and not of a conflict that the change has."""
+"""Report a missing permission before any conflict that the same change has."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

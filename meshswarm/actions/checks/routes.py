@@ -120,7 +120,7 @@ def _entry_for(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> EntrySet
 
 
 def _parts_after(others: Iterable[Service], specs: Iterable[ServiceSpec]) -> list[Routed]:
-    """Return the routes of the specs. Here they lose every conflict with those of the others."""
+    """Return the routes of the specs, ranked so that other services' routes win each conflict."""
     first = sources_of(others)
     own = [
         Source(id=ServiceId(one.name), name=one.name, stack=one.stack, labelled=labelled)

@@ -72,10 +72,10 @@ def check_ties(
     *,
     is_whole: bool = True,
 ) -> None:
-    """Report which services are kept together or bound by a path, and warn of what stays apart.
+    """Report which services are kept together or bound by a path, and warn of separated ones.
 
-    A cluster on one host has nothing to report. Unless the specs are a whole stack, a group may
-    be torn for a while: `docker stack deploy` changes its constraints service by service.
+    A cluster on one host has nothing to report. Unless the specs are a whole stack, the members'
+    constraints may disagree for a while: `docker stack deploy` changes them service by service.
 
     :raises Conflict: if tied services cannot run on one node, unless they run apart already.
     """
@@ -106,7 +106,7 @@ def check_ties(
 
 
 def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return whether `check_ties` may judge the new spec of a service otherwise than the old."""
+    """Return whether `check_ties` may judge a service's new spec differently from its old one."""
 
     def facts(spec: ServiceSpec) -> object:
         task, labels = spec.task, [spec.labels.get(key) for key in (SHARED_PATHS, TOGETHER)]
@@ -174,8 +174,11 @@ def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
 
 
 def _paths_of_other_stacks(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
-    """Yield a sentence for each service that mounts the data of another stack, unless it says where
-    it runs. Stacks are not tied by paths, since unrelated ones often use the same."""
+    """Yield a sentence for each service that mounts the data of another stack.
+
+    Skip services that say where they run. Paths do not tie stacks to each other, since unrelated
+    stacks often use the same path.
+    """
     writers = [(other, path) for other in specs_in(view) for path in _binding(other)]
     for spec in (one for one in specs if any(map(path_of, one.task.mounts))):
         if spec.mode.is_global or spec.task.constraints or spec.task.placement.affinities:

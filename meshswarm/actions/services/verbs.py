@@ -1,7 +1,7 @@
-"""The changes of services that users know by name. Each takes the full names of services.
+"""Update, scale, roll back, pause, resume, restart and remove services, by their full names.
 
-All wait for at most `wait_s` seconds, and raise the errors of `waiting.wait`. With `wait_s` None
-they return once the cluster has accepted the change.
+The functions wait for at most `wait_s` seconds, and raise the errors of `waiting.wait`. With
+`wait_s` None they return once the cluster has accepted the change.
 """
 
 from collections.abc import Callable, Iterable
@@ -159,7 +159,7 @@ async def resume(
 async def restart(
     client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> Result:
-    """Replace all tasks of the services, in the order and number of an update."""
+    """Replace all tasks of the services, with the order and parallelism of an update."""
 
     def make(name: str, view: View) -> Command:
         return RestartService(service_id=view.find_service(name).id)

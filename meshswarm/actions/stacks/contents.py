@@ -30,7 +30,7 @@ async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> None
 
 
 def trial_commands(view: View, loaded: Loaded) -> list[Command]:
-    """Return commands that stand for `put_files` on a copy of the state. Raises like it. Pure.
+    """Return commands that imitate `put_files` on a copy of the state, with its errors. Pure.
 
     New secrets are empty. Present ones are left out, since only managers can tell whether their
     contents differ: see `sealed_again`.

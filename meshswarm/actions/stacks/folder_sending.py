@@ -195,7 +195,7 @@ class _Upload:
         raise self._failure
 
     async def send(self, client: Client, present: Container[str], tell: Tell) -> str:
-        """Return the manifest's digest once the keepers have the archive, or at least one."""
+        """Send the archive until at least one keeper has it, and return the manifest's digest."""
         name, view = self._archive.name, await client.read(Table.NODES, Table.MEMBERS)
         scope_of(client, view, name.stack)
         manifest = await self._manifest(tell)

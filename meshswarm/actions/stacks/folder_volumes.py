@@ -28,7 +28,7 @@ from meshswarm.store.view import View
 
 
 def with_kept_folders(view: View, loaded: Loaded) -> StackSpec:
-    """Return the stack with its folders in the volumes, and with the content, that they have.
+    """Return the stack with each folder in its present volume, and with its present content.
 
     A large folder that no task has started on keeps `UNSENT`, unless it was sent before.
     """
@@ -117,7 +117,7 @@ def nodes_running_on(view: View, stack: str, volume: str) -> set[str]:
 
 
 def late_manager(view: View) -> Behind | None:
-    """Return a manager whose release knows neither large files nor parts of folders."""
+    """Return a manager whose release is too old for large files and parts of folders."""
     managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
     return behind(view, managers, WITH_FOLDERS)
 
@@ -164,7 +164,7 @@ def mounts_in(stack: StackSpec) -> list[Mount]:
 
 
 def whereabouts(volume: str, folder: ProjectPath, nodes: Collection[str]) -> str:
-    """Return the sentence that says where a folder's data lies; without `nodes`, will lie."""
+    """Return a sentence about where a folder's data lies, or will lie if `nodes` is empty."""
     where = f"lies in the volume {volume} on {listed(sorted(nodes))}"
     if not nodes:
         where = f"will lie in the volume {volume}, on the node that runs its service"

@@ -1,5 +1,4 @@
-"""Warn about changed files that a service will not get, because its volume keeps the files that it
-has."""
+"""Warn of changed files that a service will not get, because its volume is already filled."""
 
 from collections.abc import Iterator, Sequence
 

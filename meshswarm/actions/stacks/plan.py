@@ -1,4 +1,4 @@
-"""Plan a deploy: add to a dry run where the managers' controllers would put the tasks."""
+"""Plan a deploy: make a dry run, and predict where the leader would place the tasks."""
 
 from attrs import frozen
 

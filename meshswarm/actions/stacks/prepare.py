@@ -33,7 +33,7 @@ class Choices:
     """What the user has chosen for a deploy, besides the content of the file."""
 
     project: Project | None = None
-    """The files on this host. They are noted, so that no other folder's project takes the stack."""
+    """The files on this host. They are noted, so that no other project replaces the stack."""
     replace: bool = False
     """Whether the stack may take the place of another project with the same name."""
     may_remove: Collection[str] | None = None

@@ -57,7 +57,7 @@ def _entry(path: str, place: Path, found: os.stat_result) -> Entry:
 
 
 def in_words(taken: Iterable[Taken]) -> str:
-    """Return the sent files in one line: `nginx.conf, html (12 files, 80 kB)`."""
+    """Return the sent files in one line: `nginx.conf, html (12 files, 80.0 KiB)`."""
     return ", ".join(
         one.path
         if one.files is None

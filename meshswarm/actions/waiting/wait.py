@@ -79,7 +79,7 @@ async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore
 
 @contextmanager
 def change_accepted() -> Iterator[None]:
-    """Keep a read that fails after an accepted change from saying that nothing was changed."""
+    """If a read fails after a change was accepted, make the error say that the change holds."""
     try:
         yield
     except Unavailable as error:

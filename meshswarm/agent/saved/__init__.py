@@ -1,1 +1,1 @@
-"""Save what the agent's next process must know."""
+"""Save the state that the agent needs after a restart."""

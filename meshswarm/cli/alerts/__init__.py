@@ -1,1 +1,1 @@
-"""`meshswarm alert`: receivers of alerts, and what fires now."""
+"""`meshswarm alert`: receivers of alerts, and the alerts that fire now."""

@@ -1,1 +1,1 @@
-"""`meshswarm entry`, and the part of `deploy` that is about HTTP routes."""
+"""`meshswarm entry`: enable, disable and inspect the HTTP entry."""

@@ -1,1 +1,1 @@
-"""`meshswarm network`, and what other commands say about networks."""
+"""`meshswarm network`."""

@@ -1,1 +1,1 @@
-"""`meshswarm registry`, and the digests and logins that a deploy needs."""
+"""`meshswarm registry`, and the options of other commands for digests and logins."""

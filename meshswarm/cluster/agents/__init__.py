@@ -1,1 +1,1 @@
-"""Serve the agents: their sessions, heartbeats and routes, and calls on their way to them."""
+"""Serve the agents: their sessions, heartbeats and routes, and the calls relayed to them."""

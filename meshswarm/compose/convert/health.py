@@ -1,6 +1,6 @@
 """Read the health settings under `x-meshswarm`: probes, and how long a node may be silent.
 
-The values of `http.status` and `path` are read here too. `convert` reads Compose's own
+The values of `http.status` and `path` are read here too. `stack` reads Compose's own
 `healthcheck`.
 """
 

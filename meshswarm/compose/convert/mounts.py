@@ -1,6 +1,6 @@
 """Read mounts: short strings (`data:/var/lib/data:ro`) and long mappings.
 
-`convert` checks their sources against the volumes of the stack.
+`stack` checks their sources against the volumes of the stack.
 """
 
 import posixpath

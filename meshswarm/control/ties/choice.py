@@ -1,4 +1,4 @@
-"""Choose the one node of a group: where its data is, else where it runs, else where it all fits."""
+"""Choose a group's node: by its data, or else by its running tasks, or else by free room."""
 
 from collections import Counter
 from collections.abc import Collection
@@ -16,8 +16,8 @@ from meshswarm.model.task import TaskState
 def node_in_use(state: PassState, group: Group, name: str) -> NodeId | None:
     """Return the node where most of the group's tasks run and can stay; None if there is none.
 
-    Nodes that have rejected the named member do not count. For all other members the node holds
-    for the whole pass, which places their tasks there.
+    Nodes that have rejected the named member do not count. For all other members, the chosen node
+    stays the same for the whole pass, which places their tasks there.
     """
     if lacking := rejections(state.view, name):
         return _node_in_use(state, group, lacking)
@@ -53,8 +53,8 @@ def _keeps_tasks(node: Node) -> bool:
 def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> NodeId | None:
     """Return the best node for a group that runs nowhere; None if no ready node suits all of it.
 
-    `liked` are nodes with data for which no member would wait, such as external volumes. The
-    nodes on which the other members have left such data count too.
+    Prefer the nodes in `liked`. They have data that binds no member, such as external volumes.
+    Also prefer the nodes on which the other members have left such data.
     """
     common = common_nodes(state.view, group)
     ready = [node for node in state.candidates(group.members[0].task) if node.id in common]

@@ -85,7 +85,7 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
 
 
 def _stack_of(spec: ServiceSpec) -> str:
-    """Return the service's stack. Without one, its name says whose it is, as for limited keys."""
+    """Return the service's stack. If it has none, go by its name, as limited keys do."""
     return spec.stack or spec.name.rpartition("_")[0]
 
 
@@ -134,7 +134,7 @@ def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
 
 
 def _folders_of(path: str) -> Iterator[str]:
-    """Yield the path, and each folder around it but the root."""
+    """Yield the path, and each of its parent folders except the root."""
     while path:
         yield path
         path = path.rpartition("/")[0]

@@ -23,8 +23,8 @@ _LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
 """The reasons with which a node rejects a task because it lacks a network or a path."""
 
 _recent: Sequence[tuple[object, object, object, Mapping[str, Group]]] = ()
-"""The groups of the last few views, each after the three tables from which they follow. A pass asks
-for them with every task, and these tables seldom change."""
+"""A cache of the groups in the last few views, with the three tables that determine them. A pass
+asks for the groups with every task, and these tables seldom change."""
 
 
 def groups_in(view: View) -> Mapping[str, Group]:
@@ -61,7 +61,7 @@ def specs_in(view: View) -> list[ServiceSpec]:
 def group_of(view: View, service: Service) -> Group | None:
     """Return the group whose node the service's tasks must have; None if they may run anywhere.
 
-    A service that may not run on that node is free, so that no tie keeps it from running.
+    A service that may not run on the group's node gets None, so that no tie keeps it from running.
     """
     groups = groups_in(view)
     group = groups.get(owner_of(view, service)) if groups else None
@@ -74,7 +74,7 @@ def group_of(view: View, service: Service) -> Group | None:
 
 
 def common_nodes(view: View, group: Group) -> frozenset[NodeId]:
-    """Return the nodes that suit all members, except for members that no node suits as yet."""
+    """Return the nodes that suit all members, ignoring members that no node suits."""
 
     def compute() -> frozenset[NodeId]:
         checks = filter(None, (suits(one.task) for one in group.members))
@@ -183,8 +183,8 @@ def tasks_named(view: View, name: str) -> Iterator[Task]:
 def rejections(view: View, name: str) -> dict[NodeId, int]:
     """Return the nodes that have rejected the member as it is now, and do not run it.
 
-    Each has the time of that task. A network or a path may exist on one node only, so the member
-    tries one node after another.
+    Each node comes with the time of the rejected task. A network or a path may exist on one node
+    only, so the member tries one node after another.
     """
     found: dict[NodeId, int] = {}
     for task in tasks_named(view, name):
@@ -202,7 +202,7 @@ def _running_on(view: View, name: str) -> set[NodeId]:
 
 
 def _given_up(view: View, group: Group) -> set[NodeId]:
-    """Return the nodes that have rejected a member which now runs on a node that rejected none."""
+    """Return the nodes that rejected a member, if it now runs on a node that rejected no member."""
 
     def compute() -> set[NodeId]:
         lacking = {name: nodes for name in group.names if (nodes := rejections(view, name))}

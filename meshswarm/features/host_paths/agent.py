@@ -1,4 +1,4 @@
-"""Look at paths of this host. The answer has no names and no content of files."""
+"""Look at paths of this host. The answer reveals neither names nor contents of files."""
 
 import os
 import stat
@@ -24,7 +24,7 @@ def serve_paths(endpoint: Endpoint, *, is_forbidden: bool) -> None:
         if is_forbidden:
             raise Denied("this node forbids mounts of its paths")
         if len(paths) > MAX_PATHS or not all(is_path(one) and "\0" not in one for one in paths):
-            raise Invalid(f"a look takes at most {MAX_PATHS:,} absolute paths")
+            raise Invalid(f"the paths must be absolute, and at most {MAX_PATHS:,}")
         found = await calls.run(lambda: [look_at(Path(one)) for one in paths])
         return Reply([codec.unstructure(one) for one in found])
 

@@ -1,4 +1,4 @@
-"""Choose the node on which a service begins to use paths, from what the hosts have there."""
+"""Choose the first node of a service that writes to host paths, by the hosts' content there."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
@@ -18,7 +18,7 @@ from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View
 
 Looks = Mapping[NodeId, Mapping[str, PathLook]]
-"""What each node that has answered has at each path."""
+"""The content of each path, on each node that has answered."""
 
 
 @define
@@ -59,7 +59,7 @@ def bindings(view: View, groups: Iterable[Group], names: Collection[str], looks:
 def _chosen(
     view: View, group: Group, paths: Sequence[str], looks: Looks, warnings: list[str]
 ) -> list[Node]:
-    """Return a node for each of the first slots; none if the scheduler may choose."""
+    """Return a node for each of the first slots, or no nodes if the scheduler may choose."""
     bound, suited, who = data_of(view, group), suits_all(group), listed(group.names, most=3)
     able = [
         node for node in view.sorted_nodes() if suited(node) and (not bound or node.id in bound)
@@ -93,7 +93,7 @@ def _chosen(
 def _having(
     nodes: Sequence[Node], looks: Looks, paths: Iterable[str], content: Content
 ) -> dict[str, list[Node]]:
-    """Return the nodes with this content at each path. Paths without any are left out."""
+    """Return the nodes with this content at each path. Leave out paths without such nodes."""
     answered = [node for node in nodes if node.id in looks]
     found = {p: [node for node in answered if looks[node.id][p].content is content] for p in paths}
     return {path: some for path, some in found.items() if some}

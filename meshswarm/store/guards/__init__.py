@@ -1,4 +1,4 @@
-"""Say what a client that is no admin may put into a spec, and what it may read.
+"""Say what a client without the role `admin` may put into a spec, and what it may read.
 
 `store.command_access` applies these rules on a manager, before a command is proposed. They are not
 part of `store.apply`, because the result of a command in the log may never change.

@@ -94,7 +94,7 @@ FIELDS: Mapping[type, Reach] = {
     probe.TcpCheck: Reach("port"),
     probe.CommandCheck: Reach("argv"),
 }
-"""A field that holds other specs counts as `own`: the rows of their classes say the rest."""
+"""A field that holds other specs counts as `own`: the rows of their classes classify them."""
 
 
 def unclassified(value: object) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Keep the specs of a client that is limited to stacks from harming other stacks.
 
-What the client's stacks have now stays allowed: a port, a network, a priority. So an admin grants
-more by deploying it once, and a key of an earlier release can still deploy its running stack.
+The client's stacks may keep the ports, networks and priorities that they have now. So an admin can
+grant one by deploying it once, and a key of an earlier release can still deploy its running stack.
 Powers over a host are not judged here, since each node says which of them it forbids.
 """
 
@@ -45,7 +45,7 @@ class SpecGuard:
             raise self._denied(f"{name} sets `{field}`, which could reach other stacks")
 
     def keeps(self, kind: str, name: str) -> bool:
-        """Return whether the client's stacks use this object now, and it is named for one of them.
+        """Return whether the client's stacks use this object now, and its name fits one of them.
 
         A stack with a longer name that appears later does not lock the client out.
         """
@@ -158,7 +158,7 @@ class SpecGuard:
 
     @cached_property
     def _foreign_networks(self) -> dict[str, list[NetworkUse]]:
-        """The ways in which other stacks are in each network, or an admin has declared it."""
+        """The uses of each network by other stacks, and the declarations by admins."""
         found = {
             name: [row.use]
             for name, row in self._owners.view.declared_networks.items()
