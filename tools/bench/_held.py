@@ -21,6 +21,7 @@ seen           in which functions the threads were seen after the first 20 ms
 
 import asyncio
 import ctypes
+import faulthandler
 import gc
 import json
 import math
@@ -135,8 +136,12 @@ class Watch:
         """Note now and then what the threads do in a long turn."""
         while True:
             time.sleep(SEEN_AFTER_S / 2)
-            if time.monotonic() - self._began_at > SEEN_AFTER_S:
+            if time.monotonic() - self._began_at > SEEN_AFTER_S and gc.isenabled():
+                # Python 3.11 may collect garbage while it makes an object for another thread's
+                # frame. That thread can then run on and free the frame, which crashes the process.
+                gc.disable()
                 self._seen += _stacks_of_others()
+                gc.enable()
 
     def _note_collection(self, phase: str, _: dict[str, int]) -> None:
         """Note how long the garbage collector takes in this turn."""
@@ -198,5 +203,6 @@ def _name_of(handle: Any) -> str:
 
 
 if __name__ == "__main__":
+    faulthandler.enable()
     Watch(Path(sys.argv.pop(1))).install()
     sys.exit(main())
