@@ -2,6 +2,8 @@
 
 import struct
 from collections.abc import Iterable, Iterator, Mapping
+from heapq import merge
+from itertools import islice
 from typing import Any, get_args
 
 from immutables import Map
@@ -17,7 +19,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
-from meshswarm.store.view import PLAIN_TABLES, Row, Table, View, ViewBuilder
+from meshswarm.store.view import PLAIN_TABLES, Id, Row, Table, View, ViewBuilder
 
 _ROWS: tuple[type[Row], ...] = get_args(Row)
 """The tables in the order of encoding, each by the class of its rows.
@@ -54,6 +56,10 @@ _Labels = Mapping[str, str]
 
 SLICE_BYTES = 64 << 10
 """A slice of an encoded view ends with the row that exceeds this size."""
+
+_SORTED_AT_ONCE = 4_096
+"""How many keys are sorted in one step. A sort stops all threads, for 0.2 s with 100,000 keys, and
+all managers compute the fingerprint of their state at the same moment."""
 
 _LENGTH = struct.Struct(">I")
 _ARRAY = struct.Struct(">BI")
@@ -108,7 +114,7 @@ def _config_slices(table: int, configs: Map[str, Config]) -> Iterator[bytes]:
     names: list[str] = []
     rows: list[bytes] = []
     size = 0
-    for number, name in enumerate(sorted(configs), start=1):
+    for number, name in enumerate(_sorted_keys(configs), start=1):
         names.append(name)
         rows.append(packed_config(configs[name]))
         size += len(rows[-1])
@@ -157,7 +163,7 @@ def _sorted_rows(view: View, kind: type[Row]) -> Iterator[Row]:
         owners = map(view.revisions.__getitem__, sorted(view.revisions))
         return (numbered[number] for numbered in owners for number in sorted(numbered))
     table = _maps(view)[kind]
-    return map(table.__getitem__, sorted(table))
+    return map(table.__getitem__, _sorted_keys(table))
 
 
 def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
@@ -178,6 +184,14 @@ def _maps(view: View) -> dict[type[Row], Mapping[Any, Any]]:
         Job: view.jobs,
         **{plain.kind: getattr(view, table.value) for table, plain in PLAIN_TABLES.items()},
     }
+
+
+def _sorted_keys(table: Mapping[Id, Any]) -> Iterator[Id]:
+    """Return the keys in order. Other threads can run between the steps of the sort."""
+    keys, runs = iter(table), list[list[Id]]()
+    while run := sorted(islice(keys, _SORTED_AT_ONCE)):
+        runs.append(run)
+    return merge(*runs)
 
 
 def encode_view(view: View) -> bytes:

@@ -21,6 +21,7 @@ from meshswarm.store.view_encoding import (
     view_of_slices,
     view_slices,
 )
+from tests.support import builders
 
 numbers = st.integers(0, 2**63)
 config = st.builds(
@@ -92,3 +93,11 @@ def test_numbers_that_no_row_has_are_refused() -> None:
     wrong = Config(name="a", data=b"", version=Version(-1), created_at_ms=0, updated_at_ms=0)
     with pytest.raises(Undecodable):
         packed_config(wrong)
+
+
+def test_a_table_that_is_sorted_in_steps_has_the_same_bytes(monkeypatch) -> None:
+    web, n1 = builders.service("web"), builders.node("n1")
+    view = builders.view([n1], [web], [builders.task(web, slot, n1) for slot in range(1, 31)])
+    at_once = encode_view(view)
+    monkeypatch.setattr("meshswarm.store.view_encoding._SORTED_AT_ONCE", 4)
+    assert at_once == encode_view(view)
