@@ -323,6 +323,7 @@ def make_runtimes(
                         node_name=identity.name,
                         host=settings.docker_host,
                         forbidden=settings.forbid,
+                        folders_file=data_dir / "folders.json",
                         parallel=settings.max_parallel_starts,
                         log_bytes=settings.log_bytes_max,
                         files=files,

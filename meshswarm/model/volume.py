@@ -16,6 +16,9 @@ ARCHIVE_ROOT = "volume"
 SINGLE_FILE = "file"
 """The `subpath` of a `PROJECT` mount whose content is one file."""
 
+FILES_VOLUME = "meshswarm-files-"
+"""The beginning of the names of the volumes in which nodes unpack read-only files of projects."""
+
 
 class MountKind(Enum):
     """The source of a mount: a path of the host, a named volume, memory, an image, or large

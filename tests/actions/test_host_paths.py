@@ -100,6 +100,7 @@ async def test_nobody_is_asked_about_a_path_whose_node_is_known():
     hosts, _ = await deployed({"c": "data"}, db=DB)
     located = await locate(None, hosts.view, stack_of(db=DB).services, (), None)
     assert located.commands == ()
+    assert "paths of the host bind shop_db (/srv/db) to c;" in checked(hosts, db=DB)
 
 
 def checked(hosts, top="", name="shop", **services):
@@ -111,7 +112,7 @@ def checked(hosts, top="", name="shop", **services):
 def test_a_deploy_says_who_is_kept_with_whom_and_who_is_bound():
     said = checked(Hosts(), db=DB, web=DB, other="")
     assert "shop_db and shop_web are kept on one node, since they share the path /srv/db" in said
-    assert "binds shop_db (/srv/db) and shop_web (/srv/db) to the node" in said
+    assert "bind shop_db (/srv/db) to the node of its first start and shop_web (/srv/db)" in said
     assert checked(Hosts(docker_node("a")), db=DB, web=DB) == ""
 
 

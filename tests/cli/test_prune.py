@@ -174,6 +174,12 @@ def test_the_list_tells_a_missing_volume_from_a_silent_node() -> None:
     assert rows({N1: [volume("data-n1")], N2: [volume("forgotten")]}) == [(5, "unused")] * 2
 
 
+def test_the_list_has_paths_but_not_the_volumes_in_which_nodes_unpack_files() -> None:
+    stored = {N1: [volume("meshswarm-files-n1-0123")]}
+    rows = Copies(held(two_nodes(), "/srv/db"), stored).listing().rows
+    assert [(row["volumes"], row["use"]) for row in rows] == [(["/srv/db"], "unused")]
+
+
 def test_a_restored_volume_is_listed_without_a_service() -> None:
     hold = HoldVolumes(service="data", slot=RESTORED, node_id=N1, names=("data",), placed_at=0)
     copies = Copies(then(two_nodes(), hold), {N1: [volume("data")]})

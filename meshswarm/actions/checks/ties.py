@@ -31,6 +31,7 @@ from meshswarm.model.host_data import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 
 MOST_NAMED = 8
@@ -45,6 +46,8 @@ _OF_ENGINE = (
     "/var/lib/docker/containers",
 )
 """The paths through which a container sees the other containers of its host."""
+
+_SHARED = "for storage that all hosts share, see `meshswarm help volumes`"
 
 _UNTIE = "if they need not meet, write `x-meshswarm: {placement: {together: false}}` under one"
 
@@ -83,24 +86,18 @@ def check_ties(
         return
     for group in groups_with(view, specs, gone):
         who, against = listed(group.names, most=MOST_NAMED), _against(view, group)
-        if not against:
-            tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
-            continue
-        text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
         present = groups_in(view).get(group.names[0])
         is_known = present is not None and {*group.names} <= {*present.names}
+        if not against:
+            if is_whole or not is_known:
+                tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
+            continue
+        text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
         if present is None or not is_known or (is_whole and not _against(view, present)):
             raise Conflict(text, hint=f"let them share a node; or, {_UNTIE}")
         tell(warning(f"{text}; {_UNTIE}"))
-    if bound := [
-        f"{one.name} ({listed(paths, most=3)})" for one in specs if (paths := _binding(one))
-    ]:
-        tell(
-            note(
-                f"data in paths of the host binds {listed(bound, most=MOST_NAMED)} to the node "
-                "of the first start; for shared storage, see `meshswarm help volumes`"
-            )
-        )
+    if bound := [said for one in specs if (said := _bound(view, one, is_whole=is_whole))]:
+        tell(note(f"paths of the host bind {listed(bound, most=MOST_NAMED)}; {_SHARED}"))
     warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
     warn(tell, _paths_of_other_stacks(view, specs))
 
@@ -154,6 +151,17 @@ def _against(view: View, group: Group) -> str:
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
         return f"their constraints exclude the node of their data ({places})"
     return ""
+
+
+def _bound(view: View, spec: ServiceSpec, *, is_whole: bool) -> str:
+    """Return to which nodes its paths bind a service; "" if none do, or if that is no news."""
+    paths, present = _binding(spec), view.service_named(spec.name)
+    if not paths or (not is_whole and present is not None and _binding(present.spec) == paths):
+        return ""
+    rows = (view.held_volumes.get(f"{spec.name}.{slot + 1}") for slot in range(spec.replicas))
+    nodes = {on for row in rows if row for path in paths if (on := places_of(row).get(path))}
+    where = _names(view, nodes) if nodes else "the node of its first start"
+    return f"{spec.name} ({listed(paths, most=3)}) to {where}"
 
 
 def _binding(spec: ServiceSpec) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.task import Task
-from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
@@ -44,7 +44,8 @@ class Copies:
                 self._copies.setdefault(key, Copy(*key)).slots.append(held)
         for node_id, items in stored.items():
             for item in items:
-                if (key := (item.id, node_id)) in self._copies or (item.is_own and not item.slot):
+                is_users = item.is_own and not item.slot and not item.id.startswith(FILES_VOLUME)
+                if (key := (item.id, node_id)) in self._copies or is_users:
                     self._copies.setdefault(key, Copy(*key)).item = item
 
     def named(self, name: str) -> list[Copy]:

@@ -17,6 +17,7 @@ from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.store.handlers.restored import GONE
 
 THIS_MACHINE = "this machine"
@@ -50,7 +51,19 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield from check_engines(facts.nodes, facts.hosts)
         yield from check_overlay(facts.nodes, facts.networks)
         yield from check_published_ports(facts.services)
+    yield from check_data(facts.tasks)
     yield from check_room(facts)
+
+
+def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
+    """Yield an error for each task that waits because its volume or path is gone from its node."""
+    for task in sorted(tasks, key=lambda one: (one.service_name, one.slot)):
+        status = task.status
+        is_preparing = task.is_live and status.state is TaskState.PREPARING
+        if is_preparing and status.reason is Reason.MOUNT_FAILED:
+            yield error(
+                "data", f"{task.service_name}: {status.message}", hint="meshswarm help volumes"
+            )
 
 
 def check_quorum(answers: Sequence[Answer], start: str) -> Iterator[Finding]:

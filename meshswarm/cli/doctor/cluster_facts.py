@@ -8,6 +8,7 @@ from meshswarm.answers import Answer
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
+from meshswarm.model.task import Task
 
 
 @frozen(kw_only=True)
@@ -52,3 +53,5 @@ class ClusterFacts:
     networks: tuple[Network, ...] = ()
     """The networks that span hosts."""
     services: tuple[Service, ...] = ()
+    tasks: tuple[Task, ...] = ()
+    """All tasks, if some slot has data on a node."""

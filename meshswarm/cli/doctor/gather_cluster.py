@@ -39,6 +39,7 @@ async def gather_cluster(client: "Client") -> ClusterFacts:
         hosts=await _hosts(client, nodes or ()),
         networks=() if view is None else tuple(view.networks.values()),
         services=() if view is None else tuple(view.services.values()),
+        tasks=() if view is None else tuple(view.tasks.values()),
     )
 
 
@@ -49,10 +50,12 @@ def _newest(answers: tuple[Answer, Answer]) -> Answer:
 
 
 async def _read(client: "Client") -> View | None:
-    """Return the nodes, networks and services, or None if no leader answers."""
+    """Return the tables that the checks need, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            return await client.read(Table.NODES, Table.NETWORKS, Table.SERVICES)
+            tables = Table.NODES, Table.NETWORKS, Table.SERVICES, Table.HELD_VOLUMES
+            view = await client.read(*tables)
+            return await client.read(*tables, Table.TASKS) if view.held_volumes else view
     except (MeshswarmError, TimeoutError):
         return None
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from meshswarm.control.nodes.drain import meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
-from meshswarm.control.ties.groups import all_groups, groups_in, is_apart, rejections, tasks_in
+from meshswarm.control.ties.groups import all_groups, groups_in, is_apart, rejected_tasks, tasks_in
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task
@@ -88,7 +88,7 @@ def _has_rejected_member(view: View, changed: Iterable[Key]) -> bool:
     groups = groups_in(view)
     keys = (key for table, key in changed if table is Table.TASKS) if groups else ()
     names = {task.service_name for key in keys if (task := view.tasks.get(TaskId(key)))}
-    return any(name in groups and rejections(view, name) for name in names)
+    return any(name in groups and any(rejected_tasks(view, name)) for name in names)
 
 
 def _may_leave(view: View, task: Task) -> bool:

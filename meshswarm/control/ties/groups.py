@@ -1,5 +1,6 @@
 """Find the group of a service in a view, and the nodes that have its data and its tasks."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
 from typing import TypeVar, cast
@@ -9,7 +10,7 @@ from meshswarm.control.scheduling.loads import fixed_ports
 from meshswarm.control.ties.finding import Group, groups_of, most_replicas
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import data_paths, is_shared
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.model.volume import LostNode, MountKind
@@ -187,13 +188,48 @@ def rejections(view: View, name: str) -> dict[NodeId, int]:
     only, so the member tries one node after another.
     """
     found: dict[NodeId, int] = {}
-    for task in tasks_named(view, name):
-        is_rejected = task.status.state is TaskState.REJECTED and task.status.reason in _LACKING
-        service = view.services.get(task.service_id) if is_rejected else None
-        if service is not None and task.node_id is not None and task.revision == service.revision:
+    for task in rejected_tasks(view, name):
+        if task.node_id is not None and not _has_its_networks_now(view, task, task.node_id):
             found[task.node_id] = max(found.get(task.node_id, 0), task.created_at_ms)
     working = _running_on(view, name) if found else set()
     return {node_id: at_ms for node_id, at_ms in found.items() if node_id not in working}
+
+
+def rejected_tasks(view: View, name: str) -> Iterator[Task]:
+    """Yield the tasks of the member's present revision that lacked a network or a path."""
+    for task in tasks_named(view, name):
+        is_rejected = task.status.state is TaskState.REJECTED and task.status.reason in _LACKING
+        service = view.services.get(task.service_id) if is_rejected else None
+        if service is not None and task.revision == service.revision:
+            yield task
+
+
+def _has_its_networks_now(view: View, rejected: Task, node_id: NodeId) -> bool:
+    """Return whether other tasks have since started on the node in all networks of the task."""
+    if rejected.status.reason is not Reason.NETWORK_FAILED:
+        return False
+    rows = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
+    later = (one for one in rows if (one.status.started_at_ms or 0) > rejected.status.since_ms)
+    there = {use.name for one in later for use in view.spec_of(one).task.networks}
+    return all(use.name in there for use in view.spec_of(rejected).task.networks)
+
+
+def _meeting_point(view: View, group: Group) -> NodeId | None:
+    """Return where the group meets after its members have tried different nodes; else None."""
+
+    def compute() -> NodeId | None:
+        if not any(task for name in group.names for task in rejected_tasks(view, name)):
+            return None
+        running = (t for t in tasks_in(view, group) if t.is_live and t.is_healthy and not t.leaves)
+        counts = Counter(t.node_id for t in running if t.node_id and _is_open(view, t.node_id))
+        return min(counts, key=lambda one: (-counts[one], one), default=None)
+
+    return _kept(group, "meeting point", (view.tasks, view.nodes), compute)
+
+
+def _is_open(view: View, node_id: NodeId) -> bool:
+    node = view.nodes[node_id]
+    return node.state is NodeState.READY and node.availability is Availability.ACTIVE
 
 
 def _running_on(view: View, name: str) -> set[NodeId]:
@@ -216,7 +252,8 @@ def _given_up(view: View, group: Group) -> set[NodeId]:
 def is_apart(view: View, task: Task) -> bool:
     """Return whether the task runs where its group cannot join it.
 
-    That is so if the group's data is on another node, or if a member cannot run on this one.
+    That is so if the group's data is on another node, if a member cannot run on this one, or if
+    the members have started on different nodes while they looked for a network or path.
     If the data is on several nodes, no move can join the group.
     """
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id or NodeId(""))
@@ -225,7 +262,13 @@ def is_apart(view: View, task: Task) -> bool:
     data = data_of(view, group)
     if data:
         return len(data) == 1 and node.id not in data
-    return node.id not in common_nodes(view, group) or node.id in _given_up(view, group)
+    common, given_up = common_nodes(view, group), _given_up(view, group)
+    if node.id not in common or node.id in given_up:
+        return True
+    target = _meeting_point(view, group) if task.is_healthy else None
+    if target is None or target == node.id or target not in common or target in given_up:
+        return False
+    return target not in rejections(view, task.service_name)
 
 
 def company_in_words(group: Group, name: str) -> str:

@@ -310,7 +310,7 @@ def _are(volumes: Sequence[str], unnamed: str) -> str:
     if not names:
         return "its unnamed volumes are"
     if any(map(is_path, names)):
-        return f"its data in {', '.join(names)} is"
+        return f"its data ({', '.join(names)}) is"
     if len(volumes) == 1:
         return f"its volume {names[0]} is"
     others = " and unnamed ones" if len(names) < len(volumes) else ""

@@ -234,3 +234,21 @@ def test_a_path_that_no_node_has_moves_no_other_member(hosts):
         assert hosts.where("web", "cache") == first
     hosts.deploy(SUBNET, web="user: two", cache="", db="")
     assert hosts.where() == first
+
+
+def test_members_that_found_their_network_on_different_nodes_meet_again(hosts):
+    hosts.propose(PutStack(spec=stack_of(PROXY, web="networks: [proxy]", app="networks: [proxy]")))
+    rejected = TaskStatus(state=TaskState.REJECTED, reason=Reason.NETWORK_FAILED)
+    for turn in range(40):
+        hosts.now_ms += 600_000
+        hosts.control()
+        if turn > 10 and len(hosts.where()) == 2:
+            break  # each has tried every node, and now the user creates the network on all
+        task = min(hosts.movable(), key=lambda one: one.created_at_ms, default=None)
+        if task is not None:
+            report = TaskReport(task_id=task.id, status=evolve(rejected, since_ms=hosts.now_ms))
+            hosts.propose(ReportTasks(node_id=task.node_id, reports=(report,)))
+    assert len(hosts.where()) == 2
+    hosts.now_ms += 600_000
+    hosts.settle()
+    assert len(hosts.where()) == 1

@@ -12,6 +12,7 @@ import contextlib
 import logging
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, TypeVar
 
 from attrs import evolve
@@ -97,6 +98,7 @@ class DockerRuntime:
         log_bytes: int,
         files: FilesRoot,
         forbidden: tuple[str, ...] = (),
+        folders_file: Path | None = None,
     ) -> None:
         self.board = Board()
         self._cluster_id = cluster_id
@@ -123,7 +125,7 @@ class DockerRuntime:
         self._images = Images(self._engine, self._change, self._pulls, self.board)
         self.pinned = PinnedImages(self._engine, self._change, self._images, self.board)
         self.registries = self._images.registries
-        self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name)
+        self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name, folders_file)
         self.seeds = Seeds(self._engine, self._changes, self.board, cluster_id, node_id)
         self._pre_start = PreStart(
             self._engine,

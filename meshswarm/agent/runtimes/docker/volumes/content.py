@@ -28,7 +28,7 @@ from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.file import FileForm
 from meshswarm.model.image_messages import PIECE_BYTES, megabytes
 from meshswarm.model.task import Reason
-from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume import FILES_VOLUME, Mount, MountKind
 from meshswarm.store.assignments import Assignment
 
 COPY_LABEL = f"{container_spec.PREFIX}project_files"
@@ -104,7 +104,7 @@ class Seeds:
             return mount
         return Mount(
             kind=MountKind.VOLUME,
-            source=f"meshswarm-files-{self._node_id}-{mount.content[-32:]}",
+            source=f"{FILES_VOLUME}{self._node_id}-{mount.content[-32:]}",
             target=mount.target,
             read_only=True,
             labels=self._labels,

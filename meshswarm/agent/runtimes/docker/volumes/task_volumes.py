@@ -13,6 +13,7 @@ import posixpath
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +25,11 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import no_source
+from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import ClusterId, NodeId, ServiceId
-from meshswarm.model.host_data import is_path, outlasts_reboot, path_of
+from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
 from meshswarm.model.volume import Mount, MountKind
@@ -39,6 +41,8 @@ NEVER = "0001-"
 
 _COMPOSE = "com.docker.compose"
 """The beginning of the labels of containers that `docker compose` has started."""
+
+_PUT_BACK = "Put the folder back, or mount its disk"
 
 _ALIVE = ("running", "paused", "restarting")
 
@@ -55,7 +59,9 @@ class Volumes:
         cluster_id: ClusterId,
         node_id: NodeId,
         node_name: str,
+        folders_file: Path | None = None,
     ) -> None:
+        self._folders = KnownFolders(folders_file)
         self._engine, self._changes, self._looks, self._board = engine, changes, looks, board
         self._ours = container_spec.own_labels(cluster_id, node_id)
         self._node_name = node_name
@@ -79,6 +85,7 @@ class Volumes:
             for mount in spec.mounts:
                 if mount.kind is MountKind.BIND:
                     await self._check_path(mount)
+                    await self._check_folder(mount, is_expected=mount.source in paths)
                 elif mount.source:
                     warnings += await self._check(mount, assignment.kept_volumes)
             await self._check_compose(assignment)
@@ -100,8 +107,7 @@ class Volumes:
         except RuntimeFailure as failure:
             for source, path in paths.items():
                 if failure.message == no_source(source, self._node_name).message:
-                    way_back = "Put the folder back, or mount its disk"
-                    raise DataGone(path, self._node_name, way_back) from failure
+                    raise DataGone(path, self._node_name, _PUT_BACK) from failure
             raise
 
     def _marked(self, mount: Mount) -> Mount:
@@ -137,6 +143,14 @@ class Volumes:
             return
         if not await self._looks.run(Path(mount.source).exists):
             raise no_source(mount.source, self._node_name)
+
+    async def _check_folder(self, mount: Mount, *, is_expected: bool) -> None:
+        """Fail if an empty folder stands where the task expects its data."""
+        path = path_of(mount)
+        if path and not mount.read_only and not is_of_host(path):
+            look = partial(self._folders.is_replaced, path, is_expected=is_expected)
+            if await self._looks.run(look):
+                raise DataGone(path, self._node_name, _PUT_BACK)
 
     async def _check_compose(self, assignment: Assignment) -> None:
         """Fail if `docker compose` runs the same service on the same data.
