@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshswarm.actions.checks.ties import check_ties, warn_of_apart
+from meshswarm.actions.checks.volume_warnings import volume_warnings
 from meshswarm.actions.host_paths import locate
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh.requests import Reply
@@ -186,6 +187,22 @@ def test_a_service_that_reads_the_path_of_another_stack_is_told_how_to_join_it()
     assert checked(hosts, player=joined) == ""
     hosts.deploy(player=joined)
     assert hosts.where() == {"c"}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        ("/srv/db", "/srv/bd", "the new path /srv/bd at /data, without the data in /srv/db,"),
+        ("data", "/srv/db", "the new path /srv/db at /data, without the data in shop_data,"),
+        ("/srv/db", "data", "the new volume shop_data at /data, without the data in /srv/db,"),
+    ],
+)
+def test_another_path_in_place_of_one_with_data_is_warned_of(old, new, said):
+    hosts, top = Hosts(), "volumes: {data: {}}"
+    hosts.deploy(top, db=f"volumes: ['{old}:/data']")
+    changed = stack_of(top, db=f"volumes: ['{new}:/data']")
+    (warning,) = volume_warnings(hosts.view, changed.services)
+    assert said in warning
 
 
 def test_a_global_service_sees_every_engine():

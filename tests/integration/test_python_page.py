@@ -1,4 +1,4 @@
-"""The complete program in the manual's page on the Python client."""
+"""The programs in the manual's page on the Python client."""
 
 import re
 import subprocess
@@ -12,9 +12,20 @@ from tests.support.dev import dev_cluster, process_service
 
 pytestmark = pytest.mark.slow
 
+CALLER = """
+import asyncio, pathlib, sys
+from meshswarm.cli.contexts.connection import connect
 
-def test_the_program_scales_a_service_and_prints_its_nodes(tmp_path: Path) -> None:
-    (source,) = re.findall(r"```python\n(.*?)```", read_pages()["python"], re.DOTALL)
+async def main():
+    async with connect(pathlib.Path(sys.argv[1])) as client:
+        print(await release(client))
+
+asyncio.run(main())
+"""
+
+
+def test_the_programs_scale_and_deploy_services(tmp_path: Path) -> None:
+    source, release = re.findall(r"```python\n(.*?)```", read_pages()["python"], re.DOTALL)
     program = tmp_path / "scale.py"
     program.write_text(source)
     with dev_cluster(tmp_path) as dev:
@@ -30,3 +41,11 @@ def test_the_program_scales_a_service_and_prints_its_nodes(tmp_path: Path) -> No
         done = run("nosuch")
         assert 1 == done.returncode
         assert done.stderr.startswith("error: there is no service 'nosuch'")
+
+        (tmp_path / "compose.yaml").write_text(f"name: shop\n{process_service(replicas=1)}")
+        (tmp_path / "release.py").write_text(f"{release}\n{CALLER}")
+        command = [sys.executable, "release.py", str(dev.context)]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert (0, "") == (done.returncode, done.stderr)
+        assert "('shop_web', 'created')" in done.stdout
+        assert 3 == len(dev.tasks("shop_web"))

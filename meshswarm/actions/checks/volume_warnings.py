@@ -9,7 +9,7 @@ from meshswarm.actions.checks.network_warnings import in_words
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.formats.placeholders import differs_by_task
 from meshswarm.formats.wording import count
-from meshswarm.model.host_data import is_shared
+from meshswarm.model.host_data import data_paths, is_path, is_shared, path_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.reports.wording import node_name
@@ -25,31 +25,36 @@ def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
 
 
 def _new(view: View, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a sentence for each new volume that takes the place of one with data."""
+    """Yield a sentence for each new volume or path that takes the place of one with data."""
     present = view.service_named(spec.name)
     if present is None:
         return
-    own = volumes_of(present.spec.task)
-    before = {one.target: one.source for one in present.spec.task.mounts if one.source in own}
+    own = {*volumes_of(present.spec.task), *data_paths(present.spec)}
+    before = {one.target: _name_of(one) for one in present.spec.task.mounts if _name_of(one) in own}
     for mount in spec.task.mounts:
-        old = before.get(mount.target)
-        if old is None or old == mount.source or not _is_new(view, mount, spec.name):
+        old, new = before.get(mount.target), _name_of(mount)
+        if old is None or old == new or not _is_new(view, mount, spec):
             continue
         if nodes := nodes_with(view, old, spec.name):
-            name = f"the new volume {mount.source}" if mount.source else "a new unnamed volume"
+            kind = "path" if is_path(new) else "volume"
+            name = f"the new {kind} {new}" if new else "a new unnamed volume"
             yield (
                 f"{spec.name} gets {name} at {mount.target}, without the data in {old}, which "
                 f"stays on {in_words(nodes)}"
             )
 
 
-def _is_new(view: View, mount: Mount, service: str) -> bool:
-    """Return whether the mount's volume is made on a host, and no task has used it yet."""
-    if mount.kind is not MountKind.VOLUME or mount.external or is_shared(mount):
+def _name_of(mount: Mount) -> str:
+    return path_of(mount) or mount.source or ""
+
+
+def _is_new(view: View, mount: Mount, spec: ServiceSpec) -> bool:
+    """Return whether the mount keeps data on a host, and no task has used it yet."""
+    is_volume = mount.kind is MountKind.VOLUME and not mount.external and not is_shared(mount)
+    if not is_volume and path_of(mount) not in data_paths(spec):
         return False
-    source = mount.source or ""
     rows = view.held_volumes.values()
-    return all(name_for(source, service, row.slot) not in places_of(row) for row in rows)
+    return all(name_for(_name_of(mount), spec.name, row.slot) not in places_of(row) for row in rows)
 
 
 def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:

@@ -385,7 +385,10 @@ def _packed(
             return (copy,), ()
         return (), (() if taken is None else taken.uses(mount.target))
     if kind is None:
-        place.warn("the folder is not in the project, so the service gets an empty volume")
+        place.warn(
+            "the folder is not in the project, so the service gets an empty volume, "
+            "unless an earlier deploy has filled it"
+        )
     taken = None if kind is None else packer.pack(source, place, is_seed=True)
     uses = () if taken is None or taken.is_large else taken.uses(mount.target)
     volume = Mount(

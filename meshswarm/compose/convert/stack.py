@@ -31,6 +31,7 @@ from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.placements import devices_of, placement_of
+from meshswarm.compose.convert.written_paths import with_made_paths
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source import dotenv
 from meshswarm.compose.source.assembly import Read
@@ -96,6 +97,7 @@ def stack_spec(root: Section, *, name: str, read: Read) -> tuple[StackSpec, tupl
     if not root.places.keys() & {"services", "jobs"}:
         root.cursor.fault("has no `services`")
     specs = {key: _service(stack, key, section) for key, section in sorted(sections.items())}
+    specs = with_made_paths(specs, sections)
     specs = sharing.with_owners(links.with_names(specs, sections), sections, stack.owners)
     jobs: dict[str, Section] = root.get("jobs", {})
     contents = tuple(content for defined in stack.files for content in defined.contents)

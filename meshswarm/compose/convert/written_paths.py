@@ -1,0 +1,31 @@
+"""Let the readers of a path start before the service that writes it, as with Compose."""
+
+from collections.abc import Mapping
+
+from attrs import evolve
+
+from meshswarm.compose.attributes.located_value import Section
+from meshswarm.model.host_data import data_paths, is_within, path_of
+from meshswarm.model.service import ServiceSpec
+
+
+def with_made_paths(
+    specs: Mapping[str, ServiceSpec], sections: Mapping[str, Section]
+) -> dict[str, ServiceSpec]:
+    """Return the services, whose nodes create a read-only path that another service will fill.
+
+    Any other read-only path must exist. So must one whose long form says `create_host_path: false`.
+    """
+    written = {path for spec in specs.values() for path in data_paths(spec)}
+
+    def made(spec: ServiceSpec, section: Section) -> ServiceSpec:
+        short = {mount.target for mount, place in section.get("volumes", ()) if place.is_text}
+        mounts = tuple(
+            evolve(one, create_host_path=True)
+            if one.target in short and any(is_within(path_of(one), path) for path in written)
+            else one
+            for one in spec.task.mounts
+        )
+        return evolve(spec, task=evolve(spec.task, mounts=mounts))
+
+    return {key: made(spec, sections[key]) if written else spec for key, spec in specs.items()}
