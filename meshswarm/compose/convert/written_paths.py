@@ -16,10 +16,16 @@ def with_made_paths(
 
     Any other read-only path must exist. So must one whose long form says `create_host_path: false`.
     """
-    written = {path for spec in specs.values() for path in data_paths(spec)}
+    written = {
+        path_of(mount)
+        for spec in specs.values()
+        for mount in spec.task.mounts
+        if mount.create_host_path and not mount.read_only and path_of(mount) in data_paths(spec)
+    }
 
     def made(spec: ServiceSpec, section: Section) -> ServiceSpec:
         short = {mount.target for mount, place in section.get("volumes", ()) if place.is_text}
+        short &= {mount.target for mount in spec.task.mounts if mount.read_only}
         mounts = tuple(
             evolve(one, create_host_path=True)
             if one.target in short and any(is_within(path_of(one), path) for path in written)
