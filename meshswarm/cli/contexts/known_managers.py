@@ -44,7 +44,11 @@ async def present_managers(
     file = state_home() / "managers" / cluster_id
     known = _load(file)
     if known is None or time.time_ns() - file.stat().st_mtime_ns > 1e9 * FRESH_S:
-        asked = await _ask(pair, name, managers if known is None else merged(managers, known))
+        first = managers if known is None else merged(managers, known)
+        asked = await _ask(pair, name, first)
+        # In its first moment, a restored manager still names the managers of its backup.
+        if asked is None and (others := [one for one in managers if one not in first]):
+            asked = await _ask(pair, name, others)
         if asked is not None:
             _save(file, asked)
             known = asked

@@ -2,9 +2,11 @@
 
 import socket
 
+from meshswarm.cli.contexts import known_managers
 from meshswarm.cli.contexts.known_managers import present_managers
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.roster import KnownManager
 from tests.support.managers import OPS, OPS_PEER, managers
 
 
@@ -24,3 +26,20 @@ async def test_a_dead_manager_at_the_top_of_a_context_hides_no_others(tmp_path, 
             context = [dead, cluster.members[0].peer]
             found = await present_managers("test", OPS, "ops", context)
         assert ["n1", "n2"] == [peer.name for peer in found]
+
+
+async def test_the_context_is_asked_again_if_no_remembered_manager_answers(monkeypatch):
+    old, new = (
+        KnownManager(name=name, public_key=keys.generate().public, address="127.0.0.1:1")
+        for name in ("old", "new")
+    )
+    context, answers = known_managers.manager_peers([new]), [old, new]
+
+    async def ask(_pair, _name, managers):
+        return known_managers.Known((answers.pop(0),)) if managers == context else None
+
+    monkeypatch.setattr(known_managers, "_ask", ask)
+    for expected in ("old", "new"):
+        found = await known_managers.present_managers("restored", None, "me", context)
+        assert [peer.name for peer in found] == [expected]
+        known_managers.doubt_managers()
