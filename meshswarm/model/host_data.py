@@ -52,7 +52,7 @@ _EMPTIED_AT_BOOT = ("/run", "/var/run", "/tmp")
 
 
 class Content(Enum):
-    """What a host has at a path."""
+    """The kind of content at a path of a host."""
 
     NOTHING = "nothing"
     EMPTY = "empty"

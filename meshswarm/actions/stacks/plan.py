@@ -15,7 +15,7 @@ from meshswarm.pacing.wall_clock import now_ms
 
 @frozen(kw_only=True)
 class Plan:
-    """What a deploy would do in the cluster's present state."""
+    """The effects of a deploy on the cluster's present state."""
 
     changes: StackPlan
     forecast: Forecast | None

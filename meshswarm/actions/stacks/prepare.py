@@ -30,7 +30,7 @@ from meshswarm.store.view import View
 
 @frozen(kw_only=True)
 class Choices:
-    """What the user has chosen for a deploy, besides the content of the file."""
+    """The user's options for a deploy, besides the content of the file."""
 
     project: Project | None = None
     """The files on this host. They are noted, so that no other project replaces the stack."""

@@ -14,7 +14,7 @@ from meshswarm.store.feed import Delta
 from meshswarm.store.view import Table, View
 
 HIDDEN = "(hidden)"
-"""What the role `view` reads in place of a value."""
+"""The text that the role `view` reads in place of a value."""
 
 
 def readable_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
