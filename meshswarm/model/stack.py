@@ -33,6 +33,8 @@ class Stack:
     configs: tuple[str, ...] = ()
     """Configs that are removed with the stack."""
     secrets: tuple[str, ...] = ()
+    revision: int = 0
+    """The number of the stack's latest revision; 0 if it has none."""
 
 
 @frozen(kw_only=True)

@@ -1,7 +1,7 @@
 """List the additions of release 0.4, topic by topic."""
 
 from meshswarm.model.image import Image, Manifest, ProjectPath
-from meshswarm.model.stack import Owner
+from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.owners import RecordOwners
@@ -21,3 +21,5 @@ NEWS |= News(
     },
     members={MountKind: frozenset({"PROJECT"})},
 )
+
+NEWS |= News(attributes={Stack: frozenset({"revision"})})
