@@ -8,6 +8,7 @@ from attrs import frozen
 
 if TYPE_CHECKING:
     from meshswarm.actions.waiting.slots import SlotProgress
+    from meshswarm.store.view import View
 
 Effects = tuple[tuple[str, str], ...]
 """Names, each with what the cluster did: `created`, `unchanged`, `removed` and the like."""
@@ -46,6 +47,15 @@ class Accepted:
     effects: Effects
 
 
+@frozen(kw_only=True)
+class Applied:
+    """The services and jobs before a deploy, and right after the cluster has accepted it."""
+
+    before: "View"
+    after: "View"
+    """It also has the stacks."""
+
+
 @frozen
 class Progress:
     """The present state of all slots that the action waits for. It is repeated every second."""
@@ -58,7 +68,15 @@ class WaitEnded:
     """No more `Progress` follows, whether the wait has reached its goal or not."""
 
 
-Event = Notice | Proposing | Accepted | Progress | WaitEnded
+@frozen
+class Serving:
+    """A deploy has waited for its stack with success."""
+
+    view: "View"
+    """The state at the end, with tasks, rollouts and the entry."""
+
+
+Event = Notice | Proposing | Accepted | Applied | Progress | WaitEnded | Serving
 
 Tell = Callable[[Event], None]
 """Takes each event as it happens. It runs in the event loop, and must not block."""

@@ -6,7 +6,16 @@ import pytest
 from attrs import evolve
 
 import meshswarm
-from meshswarm.actions.events import Accepted, Notice, Progress, Proposing, Result, WaitEnded
+from meshswarm.actions.events import (
+    Accepted,
+    Applied,
+    Notice,
+    Progress,
+    Proposing,
+    Result,
+    Serving,
+    WaitEnded,
+)
 from meshswarm.actions.services import verbs
 from meshswarm.actions.simulation import question_of
 from meshswarm.actions.stacks.deploy import deploy
@@ -14,6 +23,7 @@ from meshswarm.actions.stacks.dry_run import dry_run
 from meshswarm.actions.stacks.plan import plan
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
+from meshswarm.actions.stacks.report import DeployOutcome
 from meshswarm.errors import Conflict, WaitTimedOut
 from meshswarm.store.commands import PutConfig
 from tests.actions.checks.test_volume_warnings import deployed_database
@@ -57,10 +67,11 @@ async def test_a_deploy_reports_its_steps_in_order_and_returns_its_result(client
         "shop_db gets the new volume shop_new at /data, without the data in shop_data, which "
         "stays on n1"
     )
-    assert Result(effects=(("shop_db", "updated"),), warnings=(warning,)) == result
+    assert ((("shop_db", "updated"),), (warning,)) == (result.effects, result.warnings)
+    assert ("shop", DeployOutcome.DEPLOYED) == (result.stack, result.outcome)
     steps = dict.fromkeys(type(one) for one in events if not isinstance(one, Notice))
-    assert [Proposing, Accepted, Progress, WaitEnded] == list(steps)
-    assert "stack shop runs as the file says" == str(events[-1])
+    assert [Proposing, Accepted, Applied, Progress, WaitEnded, Serving] == list(steps)
+    assert "stack shop runs as the file says" == str(events[-2])
 
 
 async def test_a_plan_has_the_warnings_of_its_deploy(client, shop):

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.actions.events import Tell, info, warn, warning
+from meshswarm.actions.events import Tell, warn, warning
 from meshswarm.client import Client
 from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import UNDEFINED, Routed, Source, route, sources_of
@@ -152,7 +152,7 @@ def _refuse(owner: str, faults: list[str]) -> None:
 
 
 async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tell) -> None:
-    """Wait until the stack's routes are in force, and report them.
+    """Wait until the stack's routes are in force.
 
     :raises Invalid: with Traefik's words, if it has refused some.
     """
@@ -162,10 +162,6 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
     if problems := await problems_after(client, {one.name for one in specs}, tell):
         message = f"stack {stack.name} runs, but not all of its routes work"
         raise Invalid(message, details=problems, hint="correct the file, and deploy it again")
-    others = (one for one in view.services.values() if one.spec.stack != stack.name)
-    routers = [one for part in _parts_after(others, specs) for one in part.routers]
-    if hosts := sorted({host for router in routers for host in router.rule.hosts}):
-        tell(info(f"the entry routes {', '.join(hosts)}; details: `meshswarm entry ls`"))
 
 
 async def problems_after(client: Client, names: Collection[str], tell: Tell) -> list[str]:

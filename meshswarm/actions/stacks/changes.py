@@ -15,6 +15,7 @@ from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.errors import Conflict
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
+from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
@@ -107,9 +108,9 @@ def spec_changes(before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, st
 
 
 def changes_of(
-    before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]
+    before: ServiceSpec | JobSpec, after: ServiceSpec | JobSpec, paths: Mapping[str, str]
 ) -> tuple[Change, ...]:
-    """Return every value that differs between two versions of a service.
+    """Return every value that differs between two versions of a service or job.
 
     `paths` is the result of `project_paths`.
     """

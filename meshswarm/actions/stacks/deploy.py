@@ -15,10 +15,10 @@ from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import confirm_routes
 from meshswarm.actions.events import (
     Accepted,
+    Applied,
     Effects,
     Proposing,
-    Recorder,
-    Result,
+    Serving,
     Tell,
     ignore,
     info,
@@ -31,6 +31,7 @@ from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
+from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.waiting_tasks import try_again
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
@@ -62,20 +63,20 @@ async def deploy(
     *,
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
-) -> Result:
+) -> DeployReport:
     """Deploy the stack. With `wait_s` None, return once the cluster has accepted it.
 
     Raises the refusals of `prepare.checked_stack` and of the cluster, and the errors of
     `waiting.wait`.
     """
-    record = Recorder(tell)
+    record = DeployRecorder(loaded, tell)
     if choices.project is not None and not choices.replace:
         await check_project(client, loaded.spec, choices.project)
     built = await with_images(client, loaded, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
     await follow(client, await submit(client, built, choices, record), wait_s, record)
-    return record.result
+    return record.report()
 
 
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
@@ -108,13 +109,15 @@ async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -
     tell(Proposing())
     effects = (await client.propose(PutStack(spec=spec))).effects
     with change_accepted():
-        if choices.project is not None:
-            await note_project(client, spec.name, choices.project)
         tell_of_digests(before, spec.services, tell)
         for line in replica_changes(before, spec):
             tell(info(line))
         warn_of_volumes(before, spec.services, tell)
         tell(Accepted(effects))
+        after = await client.read(*APPLIED_TABLES)
+        if choices.project is not None:
+            note_project(after, spec.name, choices.project)
+        tell(Applied(before=before, after=after))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         await try_again(client, unchanged & {service.name for service in spec.services}, tell)
     return Submitted(
@@ -157,12 +160,13 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise
-    view = await client.read(*TABLES)
+    view = await client.read(*TABLES, Table.HTTP_ENTRIES)
     for line in _ending(view, stack):
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)
     await confirm_routes(client, view, spec, tell)
+    tell(Serving(view))
 
 
 def _removals(removed: list[str], left_out: Collection[str]) -> Iterator[str]:

@@ -16,7 +16,7 @@ from meshswarm.compose.project import Project
 from meshswarm.compose.stack_name import normalised
 from meshswarm.errors import Conflict
 from meshswarm.model.stack import Stack, StackSpec
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 
 KEPT = 1_000
 """The number of stacks that are remembered; the oldest are forgotten."""
@@ -25,7 +25,7 @@ KEPT = 1_000
 async def check_project(client: Client, spec: StackSpec, project: Project) -> None:
     """Raise `Conflict` if this stack runs another project of this user, which still exists."""
 
-    if (stack := await _stack(client, spec.name)) is None:
+    if (stack := (await client.read(Table.STACKS)).stacks.get(spec.name)) is None:
         return
     try:
         refuse_other_project(_record(), stack, project)
@@ -35,15 +35,10 @@ async def check_project(client: Client, spec: StackSpec, project: Project) -> No
         raise
 
 
-async def note_project(client: Client, name: str, project: Project) -> None:
+def note_project(view: View, name: str, project: Project) -> None:
     """Note that this stack was deployed from the project's file."""
-    if (stack := await _stack(client, name)) is not None:
+    if (stack := view.stacks.get(name)) is not None:
         remember(_record(), stack, project)
-
-
-async def _stack(client: Client, name: str) -> Stack | None:
-
-    return (await client.read(Table.STACKS)).stacks.get(name)
 
 
 def _record() -> Path:

@@ -6,7 +6,6 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.checks.after import warn_of_volumes
-from meshswarm.actions.events import Event, Proposing
 from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 from meshswarm.actions.stacks.dry_run import Planned
 from meshswarm.actions.stacks.dry_run import dry_run as try_out
@@ -15,6 +14,7 @@ from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.registries.options import ResolveImage, WithRegistryAuth
 from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
+from meshswarm.cli.stacks.ending import refusals_reported, reported
 from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
@@ -27,7 +27,6 @@ from meshswarm.cli.terminal.options import (
     options_of,
 )
 from meshswarm.cli.terminal.output import show_document
-from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import count
@@ -79,8 +78,9 @@ def deploy(
     Example: `meshswarm deploy --build`, `meshswarm deploy -f compose.yml -f live.yml -p shop`
     """
     options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
-    project = find_project(file, files, name, profiles, env_files)
-    loaded = load(project, options.on_notice)
+    with refusals_reported(options, is_deploy=not dry_run):
+        project = find_project(file, files, name, profiles, env_files)
+        loaded = load(project, options.on_notice)
     choices = Choices(
         project=project,
         replace=replace,
@@ -96,28 +96,10 @@ def deploy(
 
 
 def _deploy(options: Options, loaded: Loaded, choices: Choices, wait_s: float | None) -> None:
-    """Deploy the stack. After Ctrl-C, say whether the cluster goes on with it."""
-    is_sent = False
-
-    def tell(event: Event) -> None:
-        nonlocal is_sent
-        is_sent = is_sent or isinstance(event, Proposing)
-        print_event(event)
-
-    try:
-        with printing(options) as print_event:
-            ask(
-                options,
-                partial(deploy_stack, loaded=loaded, choices=choices, wait_s=wait_s, tell=tell),
-            )
-    except KeyboardInterrupt:
-        say(
-            "interrupted: the cluster completes the deploy; "
-            f"`meshswarm stack ps {loaded.spec.name}` shows how far"
-            if is_sent
-            else f"interrupted: {'no service' if loaded.builds else 'nothing'} was changed"
+    with reported(options, loaded) as tell:
+        ask(
+            options, partial(deploy_stack, loaded=loaded, choices=choices, wait_s=wait_s, tell=tell)
         )
-        raise typer.Exit(130) from None
 
 
 def _show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:

@@ -102,7 +102,8 @@ def test_deploy_detached_waits_for_nothing(
     client.on_change = None
     arguments = ["deploy", str(compose), "--name", "blog", "--detach", "-o", "json"]
     assert main(arguments, client.connect) == 0
-    assert json.loads(capsys.readouterr().out) == [{"name": "blog_web", "effect": "created"}]
+    rows = json.loads(capsys.readouterr().out)
+    assert [(row["name"], row["effect"]) for row in rows] == [("blog_web", "created")]
 
 
 def test_a_dry_run_proposes_nothing(client: FakeClient, compose: Path, capsys: Capture) -> None:
