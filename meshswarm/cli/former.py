@@ -137,7 +137,7 @@ async def put_stack(
 
     with printing(options) as print_event:
         choices = Choices(replace=replace, resolve=resolve)
-        stack = await deploying.submit(client, loaded, choices, tell)
+        stack = await deploying.submit(client, loaded, choices, tell, timeout_s)
         if on_accepted is not None:
             await on_accepted(client)
         await deploying.follow(client, stack, None if detach else timeout_s, tell)

@@ -4,11 +4,12 @@ import re
 from collections.abc import Container
 from enum import Enum
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from meshswarm.errors import Invalid
-from meshswarm.ids import Version
+from meshswarm.ids import NodeId, Version
 from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.model.volume import MountKind
 
 HUB = "docker.io"
 
@@ -17,6 +18,12 @@ LOGIN, RESOLVE = "registry.login", "registry.resolve"
 
 COPIES, DIGEST, CHECK = "registry.copies", "registry.digest", "registry.check"
 """Calls to an agent: for its engine's images, for the digest of a tag, and to try a login."""
+
+PREFETCH = "registry.prefetch"
+"""A client's stream from a manager, and that manager's from an agent, which gets an image."""
+
+PREFETCH_REPORT_S = 2.0
+"""The time between two reports of that stream."""
 
 ASK_S = 5.0
 """How long a registry may take to name the digest of a tag."""
@@ -85,6 +92,58 @@ class EngineCopy:
     is_pulled: bool = False
     """Whether it surely is from the registry. A containerd store gives any image a digest."""
     created_ms: int = 0
+
+
+@frozen(kw_only=True)
+class NeededImage:
+    """An image that a task needs, with the fields of `TaskSpec` that say how to get it."""
+
+    image: str
+    digest: str = ""
+    platform: str | None = None
+    pull_policy: str = "missing"
+
+    @property
+    def spec(self) -> TaskSpec:
+        """Return the spec of a task that needs only this image."""
+        task = TaskSpec(image=self.image, platform=self.platform, pull_policy=self.pull_policy)
+        return task.pinned(self.digest)
+
+
+@frozen(kw_only=True)
+class Prefetch:
+    """A request that a node get an image before it has a task with that image."""
+
+    node_id: NodeId
+    stack: str
+    needed: NeededImage
+    from_nodes: bool = True
+    """Whether the node may ask other nodes for the image. Managers refuse some workers that."""
+
+
+@frozen(kw_only=True)
+class PrefetchReport:
+    """How far a node is with a `Prefetch`. The last report has `is_done` or a `failure`."""
+
+    progress: str = ""
+    is_done: bool = False
+    failure: str = ""
+
+
+def images_needed(task: TaskSpec) -> list[NeededImage]:
+    """Return the task's own image, those of its `pre_start` steps, and those that it mounts."""
+    if task.runtime is not RuntimeKind.DOCKER or not task.image:
+        return []
+    own = NeededImage(
+        image=task.image,
+        digest=task.image_digest,
+        platform=task.platform,
+        pull_policy=task.pull_policy,
+    )
+    of_steps = (step.get("image", own.image) for step in task.options.get("pre_start", ()))
+    found = [own, *(evolve(own, image=one, digest="") for one in of_steps if one != own.image)]
+    mounted = (one.source for one in task.mounts if one.kind is MountKind.IMAGE)
+    return list(dict.fromkeys([*found, *(NeededImage(image=one) for one in mounted if one)]))
 
 
 def sealed_name(host: str) -> str:

@@ -9,6 +9,7 @@ from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import serve_paths
 from meshswarm.features.volume_backups.agent.server import BackupServer
+from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.model.service import RuntimeKind
@@ -21,7 +22,7 @@ def add_agent_features(agent: Agent) -> None:
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
     _add_images(agent)
-    _add_volumes(agent)
+    _add_volumes(agent, _add_prefetching(agent))
     _add_entry(agent)
 
 
@@ -57,7 +58,20 @@ def _add_images(agent: Agent) -> None:
     agent.parts["images"] = service.run
 
 
-def _add_volumes(agent: Agent) -> None:
+def _add_prefetching(agent: Agent) -> Fetch | None:
+    """Let the node get images ahead of their tasks. Return how, or None if it has no engine."""
+    docker = agent.runtimes.get(RuntimeKind.DOCKER)
+    pinned, registries = getattr(docker, "pinned", None), getattr(docker, "registries", None)
+    if pinned is None or registries is None:
+        return None
+    from meshswarm.features.images.agent.prefetching import Prefetcher
+
+    prefetcher = Prefetcher(pinned, registries)
+    prefetcher.serve(agent.endpoint)
+    return prefetcher.fetch
+
+
+def _add_volumes(agent: Agent, fetch: Fetch | None) -> None:
     """Add the backups and the transfers of volumes."""
     me, space = agent.identity, agent.space
     engine = agent.settings.docker_host if RuntimeKind.DOCKER in agent.runtimes else None
@@ -69,6 +83,7 @@ def _add_volumes(agent: Agent) -> None:
         agent.session.propose,
         agent.reach,
         lambda what, size: space.require(what, engine_bytes=size),
+        fetch,
     )
     agent.parts["volumes"] = transfers.run
 

@@ -56,6 +56,9 @@ WITH_TRANSFERS = (0, 3)
 WITH_HOST_PATHS = (0, 4)
 """The first release in which a path of the host binds a slot."""
 
+WITH_PREFETCH = (0, 4)
+"""The first release whose nodes get an image before they have a task with it."""
+
 WITH_FOLDERS = (0, 4)
 """The first release that mounts large files of a project, and parts of its folders."""
 

@@ -34,6 +34,14 @@ services:
       rollback_config: {{parallelism: 0, monitor: 1ms}}
 """
 
+DATABASE = """
+name: v
+services:
+  db: {%s, command: [/busybox, sleep, "1000"], volumes: [data:/data], network_mode: none,
+       stop_signal: SIGKILL, deploy: {update_config: {monitor: 1ms}}}
+volumes: {data: {}}
+"""
+
 
 class User:
     """Runs commands, and keeps all that they print."""
@@ -96,6 +104,8 @@ def test_a_private_image_runs_with_the_same_bits_everywhere(user):
     registry.start("b")
     _deploy_with_the_login_of_docker(user, registry)
     _move_the_tag_and_renew_the_login(user, registry)
+    _refuse_a_wrong_name(user)
+    _move_a_volume_to_the_worker(user, registry)
     _lose_the_registry(user, registry)
     _search_for_passwords(user)
 
@@ -124,6 +134,39 @@ def _move_the_tag_and_renew_the_login(user, registry):
     user.run("service rollback t_web")
     assert (first, {"a": "one", "b": "one"}) == (user.digest(), user.versions())
     user.run(f"service update t_web --pull --image {HOST}/app:none", code=5)
+
+
+def _refuse_a_wrong_name(user):
+    before = user.hosts.running("t_web")
+    Path("typo.yml").write_text(COMPOSE.replace("app:1", "app:typo"))
+    assert "app:typo for t_web; nothing was changed" in user.run("deploy -f typo.yml", code=1)
+    assert before == user.hosts.running("t_web")
+
+
+def _move_a_volume_to_the_worker(user, registry):
+    """The worker has no task by then, so only the move gives it the login."""
+    engines = user.hosts.engines
+    user.run("deploy", spared="b")
+    user.run("node pause b")
+    engines["a"].docker("tag", _image_id(user), "only-a:1")
+    Path("db.yml").write_text(DATABASE % "image: only-a:1, pull_policy: never")
+    user.run("deploy -f db.yml")
+    user.run("node activate b")
+    before = user.hosts.running("v_db")
+    assert "b cannot get an image" in user.run("volume move v_data --to b", code=1)
+    assert before == user.hosts.running("v_db")
+    digest = registry.publish("moved")
+    Path("db.yml").write_text(DATABASE % f"image: '{HOST}/app:1'")
+    user.run("deploy -f db.yml")
+    assert digest not in engines["b"].docker("images", "--digests")
+    assert "being pulled" not in user.run("volume move v_data --to b --timeout 60")
+    assert ["b"] == [one.host for one in user.hosts.running("v_db")]
+    user.run("stack rm v")
+
+
+def _image_id(user):
+    (task,) = user.hosts.running("t_web")
+    return user.hosts.engines["a"].docker("inspect", "-f", "{{.Image}}", task.id).strip()
 
 
 def _lose_the_registry(user, registry):

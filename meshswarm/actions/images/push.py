@@ -5,12 +5,14 @@ The name moves to the image only when nodes have it. So a push that fails change
 
 from collections.abc import Collection
 from contextlib import closing
+from functools import partial
 
 from meshswarm.actions.events import Tell, ignore, info, warn, warning
 from meshswarm.actions.images.chain import chain_of
 from meshswarm.actions.images.delivery import Delivery
 from meshswarm.actions.images.local_image import LocalImage
 from meshswarm.actions.images.scope import scope_of
+from meshswarm.actions.stacks.waiting_tasks import wake_users
 from meshswarm.agent.runtimes.docker.images.image_engine import SILENCE_S, EngineImage, ImageEngine
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid
@@ -125,8 +127,10 @@ async def _deliver(
     await client.propose(naming)
     image = await _row(client, naming.digest)
     await delivery.begin(image)  # lets the nodes set the name in their engines
+    arrived = partial(delivery.wait, image, len(targets))
     if wait_for_all:
-        await delivery.wait(image, len(targets))
+        await arrived()
+    await wake_users(client, naming.name, naming.digest, arrived, tell)
     failures = {one.name: one.failure for one in targets if one.failure}
     if failures and wait_for_all:
         raise delivery.error(f"{naming.name} is pushed and can be deployed, but some nodes lack it")

@@ -30,6 +30,7 @@ from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
+from meshswarm.actions.stacks.prefetch import prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.waiting_tasks import try_again
@@ -75,7 +76,8 @@ async def deploy(
     built = await with_images(client, loaded, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
-    await follow(client, await submit(client, built, choices, record), wait_s, record)
+    stack = await submit(client, built, choices, record, WAIT_S if wait_s is None else wait_s)
+    await follow(client, stack, wait_s, record)
     return record.report()
 
 
@@ -96,11 +98,17 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     return await build_and_push(client, view, loaded, wanted, choices.build_on, tell)
 
 
-async def submit(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Submitted:
-    """Prepare a stack whose images exist, and propose it with its configs and secrets."""
+async def submit(
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell, fetch_s: float = WAIT_S
+) -> Submitted:
+    """Prepare a stack whose images exist, and propose it with its configs and secrets.
+
+    Before that, the nodes have `fetch_s` seconds to get the images that the stack changes.
+    """
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
     spec = await with_contents(client, before, loaded, spec, tell, sends=True)
+    await prefetch_images(client, before, spec, fetch_s, tell)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
     await put_files(client, loaded, tell)

@@ -1,5 +1,6 @@
 """`meshswarm volume move` and `volume moves`: take a volume and its tasks to another node."""
 
+import asyncio
 import secrets
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
@@ -10,14 +11,14 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Detach, Options, Output, Stale, options_of
+from meshswarm.cli.terminal.options import Detach, Options, Output, Stale, options_of, seconds_of
 from meshswarm.cli.terminal.output import Column, Listing, show
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.control.volumes.transfer_locks import state_of
-from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.features.volume_transfers.decide import holder_of, plan_move
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, span
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
@@ -59,6 +60,16 @@ Force = Annotated[
         "restore that has replaced some of the data.",
     ),
 ]
+MoveTimeout = Annotated[
+    float | None,
+    typer.Option(
+        "--timeout",
+        parser=seconds_of,
+        metavar="DURATION",
+        help="Stop waiting after this time, such as 90s or 5m. The cluster continues on its own. "
+        "By default the data may take any time, and the tasks five more minutes.",
+    ),
+]
 
 
 def move(
@@ -70,12 +81,13 @@ def move(
     force: Force = False,
     detach: Detach = False,
     output: Output = None,
+    timeout: MoveTimeout = None,
 ) -> None:
     """Move a volume to another node, with the tasks that use it.
 
-    The tasks stop, and start there once all data is checked and on the disk. Their other named
-    volumes move too. Then the old copy is removed. If the move fails, the tasks start where they
-    were.
+    That node first gets the images. Then the tasks stop, and start there once all data is checked
+    and on the disk. Their other named volumes move too. Then the old copy is removed. If the move
+    fails, the tasks start where they were.
 
     Example: `meshswarm volume move shop_data --to n2`
     """
@@ -86,7 +98,10 @@ def move(
     if to is None:
         raise typer.BadParameter("name the node that gets the volume", param_hint="--to")
     try:
-        ask(options, lambda client: _move(client, options, volume, source, to, force, detach))
+        ask(
+            options,
+            lambda client: _move(client, options, volume, source, to, force, detach, timeout),
+        )
     except KeyboardInterrupt:
         say(
             "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far, "
@@ -103,6 +118,7 @@ async def _move(
     to: str,
     force: bool,
     detach: bool,
+    timeout_s: float | None,
 ) -> None:
     from meshswarm.actions.waiting.slots import Goal
     from meshswarm.actions.waiting.wait import TABLES
@@ -133,11 +149,31 @@ async def _move(
         )
     if others := plan.names[1:]:
         say(f"also moving {listed(others)}, which the same tasks need")
-    if not detach:
-        await follow(client, move_id)
+    start_s = START_S if detach else await _follow_within(client, move_id, volume, timeout_s)
     show(options, effects([(name, "moving" if detach else "moved") for name in plan.names]))
     if plan.services and not detach:
-        await wait(client, options, Goal(whole=frozenset(plan.services)), START_S)
+        await wait(client, options, Goal(whole=frozenset(plan.services)), start_s)
+
+
+async def _follow_within(
+    client: "Client", move_id: str, volume: str, timeout_s: float | None
+) -> float:
+    """Follow a move, and return how many seconds are left to wait for its tasks."""
+    if timeout_s is None:
+        await follow(client, move_id)
+        return START_S
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s
+    try:
+        async with asyncio.timeout_at(deadline_s):
+            await follow(client, move_id)
+    except TimeoutError:
+        raise WaitTimedOut(
+            f"{volume} has not moved within {span(1_000 * timeout_s)}; the cluster continues",
+            hint="`meshswarm volume moves` shows how far it is, and "
+            f"`meshswarm volume move {volume} --cancel` gives it up",
+        ) from None
+    return max(deadline_s - loop.time(), 1.0)
 
 
 async def follow(client: "Client", transfer_id: str) -> None:

@@ -3,7 +3,7 @@
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Denied
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.model.registry import CHECK, COPIES, DIGEST
+from meshswarm.model.registry import CHECK, COPIES, DIGEST, PREFETCH
 from meshswarm.store.view import View
 
 
@@ -18,6 +18,7 @@ def _check_unlimited(view: View, call: NodeCall) -> None:
 METHODS = {
     COPIES: NodeMethod(need=Need(AccessRole.VIEW)),
     DIGEST: NodeMethod(),
+    PREFETCH: NodeMethod(),
     CHECK: NodeMethod(
         need=Need(AccessRole.DEPLOY, "logging in to a registry"), check_client=_check_unlimited
     ),

@@ -41,6 +41,7 @@ NEEDS: Mapping[str, Need] = {
     "reaches": Need(ADMIN, "connecting managers to a node"),
     "read": Need(VIEW),
     "read.old": Need(VIEW),
+    "registry.prefetch": Need(DEPLOY, "fetching images"),
     "registry.resolve": Need(DEPLOY, "asking registries"),
     "rows": Need(VIEW),
     "seal": Need(DEPLOY, "storing secrets"),

@@ -1,19 +1,31 @@
 """Open the cluster's logins for the nodes that need them.
 
-*Invariant:* A worker gets a login only while it has a task with an image of that registry. If no
-manager has an engine, so does the worker that resolves a tag for a deploy. Clients get none.
+*Invariant:* A worker gets a login only while it has a task with an image of that registry, a move
+brings it such a task, or it fetches such an image for a client that may deploy. If no manager has
+an engine, so does the worker that resolves a tag for a deploy. Clients get none.
 """
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
-from meshswarm.errors import Invalid, Unavailable
+from meshswarm.errors import Denied, Invalid, Unavailable
+from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import NODES, Peer, PeerRole
-from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.registry import ASK_S, DIGEST, LOGIN, RESOLVE, registry_of, sealed_name
+from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model.registry import (
+    ASK_S,
+    DIGEST,
+    LOGIN,
+    PREFETCH,
+    RESOLVE,
+    Prefetch,
+    registries_of,
+    registry_of,
+    sealed_name,
+)
 from meshswarm.store.lookups.registries import engine_nodes, pulls_from
 from meshswarm.store.view import View
 
@@ -34,6 +46,7 @@ class RegistryLogins:
         self._managers = managers
         endpoint.on_call(LOGIN, self._give, roles=NODES)
         endpoint.on_call(RESOLVE, self._resolve, roles={PeerRole.CLIENT, PeerRole.MANAGER})
+        endpoint.on_stream(PREFETCH, self._prefetch, roles={PeerRole.CLIENT, PeerRole.MANAGER})
 
     async def _give(self, request: Request) -> Reply:
         """Return the login for a registry, if there is one and the node pulls from there."""
@@ -51,17 +64,32 @@ class RegistryLogins:
             case _:
                 raise Invalid("the request must name a node and an image")
         managers = {peer.id: peer for peer in self._managers()}
-        me = managers.get(self._endpoint.id)
-        if me is None:
-            raise Unavailable("this node is no longer a manager")
         is_due = host in view.registry_logins and (
             node_id in managers
             or pulls_from(view, node_id, host)
             or not any(one.id in managers for one in engine_nodes(view))
         )
         login = self._opened(view, host) if is_due else ()
-        link = NodeLink(node_id, self._endpoint.link(me))
-        return await link.call(DIGEST, image, login, timeout_s=2 * ASK_S)
+        return await self._link_to(node_id).call(DIGEST, image, login, timeout_s=2 * ASK_S)
+
+    async def _prefetch(self, request: Request) -> AsyncIterator[Chunk]:
+        """Let a node get an image for a deploy, with the login that a task there would get."""
+        asked: Prefetch = codec.structure(request.body, Prefetch, lenient=True)
+        peer, view = request.peer, self._view()
+        if (stacks := peer.access.stacks) and asked.stack not in stacks:
+            raise Denied(f"{peer.name} may only change {', '.join(stacks)}, not {asked.stack:.80}")
+        hosts = registries_of(asked.needed.spec, view.images)
+        host = next((one for one in hosts if one in view.registry_logins), None)
+        login = () if host is None else self._opened(view, host)
+        async with self._link_to(asked.node_id).stream(PREFETCH, request.body, login) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    def _link_to(self, node_id: NodeId) -> NodeLink:
+        me = next((peer for peer in self._managers() if peer.id == self._endpoint.id), None)
+        if me is None:
+            raise Unavailable("this node is no longer a manager")
+        return NodeLink(node_id, self._endpoint.link(me))
 
     def _opened(self, view: View, host: str) -> tuple[bytes]:
         row = view.registry_logins[host]

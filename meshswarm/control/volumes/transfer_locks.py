@@ -3,7 +3,7 @@
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import mounted_on, name_of, title_of, unfinished
 from meshswarm.store.view import View
 
@@ -44,8 +44,9 @@ def state_of(view: View, row: VolumeTransfer) -> str:
     """Return the transfer's phase in words, with what holds it up."""
     source, target = name_of(view, row.source), name_of(view, row.target)
     total = f" of about {size(row.total_bytes)}" if row.total_bytes > row.copied_bytes else ""
+    images = f", and getting the images on {target}" if row.kind is TransferKind.MOVE else ""
     words = {
-        "checking": "checking the volumes",
+        "checking": f"checking the volumes{images}",
         "stopping": f"stopping the tasks on {source}",
         "copying": f"copying, {size(row.copied_bytes)}{total}" if row.copied_bytes else "copying",
         "cleaning": f"the data is in place; {source} has yet to remove the other copy",

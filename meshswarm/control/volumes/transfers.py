@@ -11,9 +11,8 @@ from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
-from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, unfinished
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer
-from meshswarm.store.view import View
 
 STALL_MS = 600_000
 """How long a transfer may make no progress. Syncing a slow disk takes minutes."""
@@ -37,8 +36,8 @@ def drive_transfers(state: PassState) -> None:
 
 
 def _stop(state: PassState, row: VolumeTransfer) -> None:
-    tasks = _to_stop(state.view, row)
-    _ask_to_stop(state, tasks)
+    tasks = tasks_to_stop(state.view, row)
+    _asktasks_to_stop(state, tasks)
     if not tasks:
         state.do(AdvanceTransfer(id=row.id, phase=row.phase))
 
@@ -47,7 +46,7 @@ def _stop_on_replaced(state: PassState, row: VolumeTransfer) -> None:
     """Stop the users of the old data on a lost node that returns during a restore."""
     is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
     if is_decided and row.replaces is not None and not is_lost(state.view, row.replaces):
-        _ask_to_stop(state, tasks_using(state.view, row.replaces, row.names))
+        _asktasks_to_stop(state, tasks_using(state.view, row.replaces, row.names))
 
 
 def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
@@ -62,26 +61,14 @@ def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
         data = data_of(view, group) if (group := group_of(view, service)) else {}
         if row.source not in data and not {*row.names}.isdisjoint(data.get(row.target, ())):
             left.append(task)
-    _ask_to_stop(state, left)
+    _asktasks_to_stop(state, left)
 
 
-def _ask_to_stop(state: PassState, tasks: list[Task]) -> None:
+def _asktasks_to_stop(state: PassState, tasks: list[Task]) -> None:
     for task in tasks:
         if task.is_live:
             reason = Reason.VOLUME_TRANSFER
             state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
-
-
-def _to_stop(view: View, row: VolumeTransfer) -> list[Task]:
-    """Return the users of the volumes with their followers, and in a move their anchors too."""
-    here = [task for task in view.tasks_on(row.source) if not task.status.state.is_terminal]
-    found = {task.id for task in tasks_using(view, row.source, row.names)}
-    pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
-    if row.kind is TransferKind.MOVE:
-        pairs += [(anchor, follower) for follower, anchor in pairs]
-    while more := {one for one, other in pairs if other in found} - found:
-        found |= more
-    return [task for task in here if task.id in found]
 
 
 def _failure(state: PassState, row: VolumeTransfer) -> str:
@@ -98,7 +85,7 @@ def _failure(state: PassState, row: VolumeTransfer) -> str:
         return f"it was interrupted {MAX_ATTEMPTS} times"
     patience_ms = BACKUP_LEASE_MS if row.kind is TransferKind.BACKUP else STALL_MS
     if row.phase is TransferPhase.STOPPING:
-        graces = (view.spec_of(task).task.stop_grace_period_s for task in _to_stop(view, row))
+        graces = (view.spec_of(task).task.stop_grace_period_s for task in tasks_to_stop(view, row))
         patience_ms += round(1_000 * max(graces, default=0))
     if state.now_ms >= row.advanced_at_ms + patience_ms:
         return f"it made no progress for {span(patience_ms)} while {row.phase.value}"

@@ -13,6 +13,7 @@ from meshswarm.model.image import Image, short
 from meshswarm.model.image_messages import DUTIES, FIND, Duties, Location, Source
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.lookups.images import KEEPERS, engine_nodes, pinned_digests
+from meshswarm.store.lookups.volume_transfers import specs_moving_to
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -39,9 +40,14 @@ def serve_image_directory(endpoint: Endpoint, view: Callable[[], View]) -> None:
 
 
 def check_needs(view: View, node_id: NodeId, digest: str) -> None:
-    """Raise `Denied` unless the image was pushed to the node, or the node keeps or runs it."""
+    """Raise `Denied` unless the image was pushed to the node, or the node keeps or runs it.
+
+    The target of a move counts as running the images of the tasks that move.
+    """
     image = view.images.get(digest)
     if image and (node_id in image.nodes or node_id in _keepers(image, _able(view))):
+        return
+    if any(digest in spec.digests for spec in specs_moving_to(view, node_id)):
         return
     tasks = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
     if not any(digest in view.spec_of(task).task.digests for task in tasks):

@@ -14,8 +14,9 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
+from meshswarm.model.registry import images_needed
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
-from meshswarm.store.lookups.volume_transfers import unfinished
+from meshswarm.store.lookups.volume_transfers import specs_moved_by, unfinished
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.transfers")
@@ -45,8 +46,11 @@ class TransferReminders:
                         await watch.wait()
 
     async def _remind(self, node_id: NodeId, row: VolumeTransfer) -> None:
+        specs = specs_moved_by(self._driver.feed.view, row)
+        images = list(dict.fromkeys(one for spec in specs for one in images_needed(spec)))
+        payloads = (codec.encode(images),) if images else ()
         try:
             link = await self._reach(node_id)
-            await link.call(WORK, codec.unstructure(row), timeout_s=ANSWER_S)
+            await link.call(WORK, codec.unstructure(row), payloads, timeout_s=ANSWER_S)
         except MeshswarmError as error:  # the next round tries again
             log.debug("transfer=%s: %s", row.id, error.message)

@@ -4,6 +4,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.registry import registries_of
 from meshswarm.model.service import RuntimeKind
+from meshswarm.store.lookups.volume_transfers import specs_moving_to
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
 
@@ -22,7 +23,7 @@ def engine_nodes(view: View) -> list[Node]:
 
 
 def pulls_from(view: View, node_id: NodeId, host: str) -> bool:
-    """Return whether a live task of the node has an image of this registry."""
+    """Return whether a task that is live on the node, or moves there, needs this registry."""
     live = {(one.service_id, one.revision): one for one in view.tasks_on(node_id) if one.is_live}
-    specs = (view.spec_of(task).task for task in live.values())
+    specs = [view.spec_of(task).task for task in live.values()] + specs_moving_to(view, node_id)
     return any(host in registries_of(spec, view.images) for spec in specs)

@@ -5,9 +5,9 @@ from collections.abc import Collection
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.task import Task
+from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer, staged_name
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer, staged_name
 from meshswarm.store.lookups.volumes import name_for, slot_of
 from meshswarm.store.view import View
 
@@ -48,6 +48,32 @@ def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Tas
             view, node_id, view.spec_of(task).task, task.service_name, slot_of(task)
         ).isdisjoint(names)
     ]
+
+
+def tasks_to_stop(view: View, row: VolumeTransfer) -> list[Task]:
+    """Return the users of the volumes with their followers, and in a move their anchors too."""
+    here = [task for task in view.tasks_on(row.source) if not task.status.state.is_terminal]
+    found = {task.id for task in tasks_using(view, row.source, row.names)}
+    pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
+    if row.kind is TransferKind.MOVE:
+        pairs += [(anchor, follower) for follower, anchor in pairs]
+    while more := {one for one, other in pairs if other in found} - found:
+        found |= more
+    return [task for task in here if task.id in found]
+
+
+def specs_moved_by(view: View, row: VolumeTransfer) -> list[TaskSpec]:
+    """Return the specs of the running tasks that a move has yet to stop."""
+    if row.kind is not TransferKind.MOVE or row.phase is not TransferPhase.CHECKING:
+        return []
+    running = (one for one in tasks_to_stop(view, row) if one.status.state is TaskState.RUNNING)
+    return [view.spec_of(task).task for task in running]
+
+
+def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
+    """Return the specs whose images a node must get before a move stops their tasks."""
+    rows = (row for row in unfinished(view) if row.target == node_id)
+    return [spec for row in rows for spec in specs_moved_by(view, row)]
 
 
 def title_of(view: View, row: VolumeTransfer) -> str:

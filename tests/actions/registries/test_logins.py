@@ -3,6 +3,7 @@
 import io
 import json
 import os
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -14,10 +15,21 @@ from meshswarm.cli.main import main
 from meshswarm.cluster.keys.registry_logins import RegistryLogins
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.errors import Denied, Invalid
+from meshswarm.formats import codec
 from meshswarm.mesh.keys import generate
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.registry import LOGIN, RESOLVE, Credentials, host_of, registry_of, sealed_name
+from meshswarm.model.registry import (
+    LOGIN,
+    PREFETCH,
+    RESOLVE,
+    Credentials,
+    NeededImage,
+    Prefetch,
+    host_of,
+    registry_of,
+    sealed_name,
+)
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.command_access import check_command
@@ -108,11 +120,20 @@ class Manager(FakeClient):
     def on_call(self, method, handler, roles):
         self._handlers[method] = handler
 
+    on_stream = on_call
+
     def link(self, peer):
         return self
 
     async def call(self, lane, method, body, payloads, timeout_s):
         return Reply(None, payloads)
+
+    @asynccontextmanager
+    async def stream(self, lane, method, body, payloads):
+        async def echo():
+            yield b"".join(payloads)
+
+        yield echo()
 
     async def sealed(self, name, content, **fields):
         made = await self.encryption.seal(name, content)
@@ -151,6 +172,22 @@ async def test_a_worker_resolves_with_the_login_if_no_manager_has_an_engine():
     manager = Manager()
     await store_login(manager, HOST, ADA)
     assert "b" in await manager.receivers(RESOLVE)
+
+
+async def test_a_node_gets_the_login_for_a_deploy_only_from_a_key_of_that_stack():
+    manager = Manager()
+    await store_login(manager, HOST, ADA)
+    peer = SimpleNamespace(name="ci", access=Access(role=AccessRole.DEPLOY, stacks=("shop",)))
+
+    async def sent(stack, image):
+        asked = Prefetch(node_id="idb", stack=stack, needed=NeededImage(image=image))
+        request = SimpleNamespace(peer=peer, body=codec.unstructure(asked))
+        return b"".join([one async for one in manager._handlers[PREFETCH](request)])
+
+    assert b"sesame" in await sent("shop", f"{HOST}/app")
+    assert b"" == await sent("shop", "127.0.0.1:1/app")
+    with pytest.raises(Denied, match="may only change shop"):
+        await sent("other", f"{HOST}/app")
 
 
 @pytest.mark.parametrize("name", [sealed_name(HOST), "entry/account", "entry/certificate/a.test"])

@@ -12,6 +12,7 @@ import contextlib
 import logging
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -35,7 +36,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
 from meshswarm.agent.runtimes.docker.engine.errors import about_source
 from meshswarm.agent.runtimes.docker.images.pinned import PinnedImages, with_image
-from meshswarm.agent.runtimes.docker.images.shared_pulls import Images
+from meshswarm.agent.runtimes.docker.images.shared_pulls import Images, Report
 from meshswarm.agent.runtimes.docker.networks import Networks
 from meshswarm.agent.runtimes.docker.volumes.content import Seeds
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import Volumes
@@ -122,8 +123,8 @@ class DockerRuntime:
         calls = (self._engine, self._changes, self._looks, self.board)
         self._networks = Networks(*calls, cluster_id, node_id, self._node_name)
         self._permits = StartPermits(self._engine, self._changes, self.board, files)
-        self._images = Images(self._engine, self._change, self._pulls, self.board)
-        self.pinned = PinnedImages(self._engine, self._change, self._images, self.board)
+        self._images = Images(self._engine, self._change, self._pulls)
+        self.pinned = PinnedImages(self._engine, self._change, self._images)
         self.registries = self._images.registries
         self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name, folders_file)
         self.seeds = Seeds(self._engine, self._changes, self.board, cluster_id, node_id)
@@ -212,12 +213,7 @@ class DockerRuntime:
         """Create the task's `number`-th `pre_start` container."""
         spec = spec_of(wanted.spec, step)
         assignment = filled(evolve(wanted, spec=spec), self._node_id, self._node_name)
-        if spec.image_digest:
-            assignment = with_image(assignment, (await self.pinned.get(assignment))[1])
-        else:
-            await self._images.refresh(assignment)
-            if not await self._change(self._engine.has_image, str(spec.image), spec.platform):
-                await self._images.get(assignment)
+        assignment = with_image(assignment, await self.pinned.obtain(spec, self._report(wanted)))
         labels = dict(spec.labels) | self._pre_start.labels_of(held.task_id, number)
         config = await self._config_of(assignment, labels)
         config["HostConfig"]["VolumesFrom"] = [held.runtime_id]
@@ -230,22 +226,26 @@ class DockerRuntime:
             if links := container_spec.links_of(wanted.spec):
                 await self._change(self._engine.link, made.id, links)
 
+    def _report(self, assignment: Assignment) -> Report:
+        return partial(self.board.note_pull, assignment.task.id)
+
     async def _with_image(self, assignment: Assignment) -> Held:
         """Create the task's container, pull its image if needed, and return its state."""
-        if assignment.spec.image_digest:
-            name, image_id = await self.pinned.get(assignment)
+        spec, report = assignment.spec, self._report(assignment)
+        if spec.image_digest:
+            name, image_id = await self.pinned.get(spec, report)
             held = await self._create_with_volumes(with_image(assignment, name), image_id)
             if held.state is HeldState.CREATED:
                 await self.pinned.check(held.runtime_id, name, image_id)
             return held
         is_new = self.board.look(assignment.task.id) is None
-        warning = await self._images.refresh(assignment) if is_new else ""
+        warning = await self._images.refresh(spec, report) if is_new else ""
         try:
             held = await self._create_with_volumes(assignment)
         except RuntimeFailure as failure:
             if failure.reason is not Reason.IMAGE_NOT_FOUND:
                 raise
-            await self._images.get(assignment)
+            await self._images.get(spec, report)
             held = await self._create_with_volumes(assignment)
         return descriptions.warned(held, [warning])
 
@@ -295,7 +295,7 @@ class DockerRuntime:
         task, traits = assignment.task, await self._change(self._engine.traits)
         limits.check(assignment.spec, traits)
         limits.check_powers(assignment.spec, self._forbidden)
-        await self._images.get_mounted(assignment)
+        await self._images.get_mounted(assignment.spec, self._report(assignment))
         self.early.want(task.id, assignment.spec, traits)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
         config = await self._config_of(assignment, labels)

@@ -3,15 +3,17 @@
 *Invariant:* a move's target writes to and removes only volumes that this move has created.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import SILENCE_S, Description, verified
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
+from meshswarm.model.registry import NeededImage
 from meshswarm.model.volume_transfer import (
     DESCRIBE,
     SEND,
@@ -24,6 +26,8 @@ from meshswarm.model.volume_transfer import (
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 Require = Callable[[str, int], Awaitable[None]]
 """Raises if the engine's disk has no room for the named data of this size in bytes."""
+Fetch = Callable[[NeededImage], Awaitable[None]]
+"""Gets an image onto this node, or raises `RuntimeFailure`."""
 
 MOVE_LABEL = "meshswarm.move"
 
@@ -37,9 +41,17 @@ class Step:
     """One attempt at the present phase of `row`."""
 
     def __init__(
-        self, row: VolumeTransfer, data: VolumeData, reach: Reach, require: Require
+        self,
+        row: VolumeTransfer,
+        data: VolumeData,
+        reach: Reach,
+        require: Require,
+        fetch: Fetch | None = None,
+        images: Sequence[NeededImage] = (),
     ) -> None:
         self._row, self._data, self._reach, self._require = row, data, reach, require
+        self._fetch, self._images = fetch, images
+        self.is_fetching = False
         self.size_bytes = 0
         self.warning = ""
 
@@ -50,6 +62,21 @@ class Step:
             await work(name)
         if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
             await self._check_received()
+        if self._row.phase is TransferPhase.CHECKING and self._fetch and self._images:
+            await self._get_images(self._fetch)
+
+    async def _get_images(self, fetch: Fetch) -> None:
+        """Get the images of the tasks that will move, while these still run on the source."""
+        self.is_fetching = True
+        for needed in self._images:
+            try:
+                await fetch(needed)
+            except RuntimeFailure as failure:
+                raise Conflict(
+                    f"{self._data.node_name} cannot get an image: {failure.message}",
+                    hint="no task was stopped",
+                ) from failure
+        await self._require(f"volume {self._row.names[0]}", self.size_bytes)  # images take room too
 
     async def _move(self, name: str) -> None:
         match self._row.phase:

@@ -7,17 +7,19 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import count
 
 from attrs import evolve
 
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import serve_volumes
-from meshswarm.features.volume_transfers.agent.steps import Reach, Require, Step
+from meshswarm.features.volume_transfers.agent.steps import Fetch, Reach, Require, Step
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.registry import NeededImage
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
 from meshswarm.store.commands import Command
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
@@ -26,6 +28,10 @@ log = logging.getLogger(__name__)
 
 REPORT_S = 1.0
 """The time between two reports of progress. Each is an entry of the log."""
+
+FETCH_REPORTS = 10
+"""While images are fetched, only every tenth report is made. It keeps the move from counting as
+stalled, and its refusal ends the fetch of a move that was cancelled."""
 
 LONGEST_PAUSE_S = 60
 """The pause after a failed attempt doubles up to this time."""
@@ -41,10 +47,14 @@ class Transfers:
         propose: Callable[[Command], Awaitable[None]],
         reach: Reach,
         require: Require,
+        fetch: Fetch | None = None,
     ) -> None:
         self.data = data
         self._endpoint = endpoint
         self._propose, self._reach, self._require = propose, reach, require
+        self._fetch = fetch
+        self._images: dict[str, list[NeededImage]] = {}
+        """The images that the latest reminder of each transfer has named."""
         self._rows: dict[str, VolumeTransfer] = {}
         """The newest known row of each transfer that is being worked on."""
         self._new: asyncio.Queue[str] = asyncio.Queue()
@@ -59,11 +69,14 @@ class Transfers:
                     transfer_id = await self._new.get()
                     group.create_task(self._work(transfer_id), name="volume transfer")
         finally:
-            self._rows, self._new = {}, asyncio.Queue()
+            self._rows, self._images, self._new = {}, {}, asyncio.Queue()
             self.data.close()
 
     async def _reminded(self, request: Request) -> Reply:
         row: VolumeTransfer = codec.structure(request.body, VolumeTransfer, lenient=True)
+        if request.payloads:
+            encoded = b"".join(request.payloads)
+            self._images[row.id] = codec.decode(encoded, list[NeededImage], lenient=True)
         known = self._rows.get(row.id)
         if known is None:
             self._new.put_nowait(row.id)
@@ -81,6 +94,7 @@ class Transfers:
             except* MeshswarmError as errors:  # the leader reminds us if work is left
                 log.info("transfer=%s: %s", row.id, errors.exceptions[0])
         del self._rows[transfer_id]
+        self._images.pop(transfer_id, None)
 
     async def _attempt(self, row: VolumeTransfer) -> None:
         node_id, attempt = self._endpoint.id, row.attempt + 1
@@ -88,7 +102,8 @@ class Transfers:
             ClaimTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
         )
         report = ReportTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
-        step = Step(row, self.data, self._reach, self._require)
+        images = self._images.get(row.id, ())
+        step = Step(row, self.data, self._reach, self._require, self._fetch, images)
         async with asyncio.TaskGroup() as group:
             progress = group.create_task(self._tell_progress(report, step), name="progress")
             result = await _result(report, step)
@@ -100,10 +115,11 @@ class Transfers:
 
     async def _tell_progress(self, report: ReportTransfer, step: Step) -> None:
         """Report until the cluster refuses a report, which ends the attempt."""
-        while True:
+        for turn in count(1):
             await asyncio.sleep(REPORT_S)
+            is_due = step.is_fetching and turn % FETCH_REPORTS == 0
             has_passed = self._rows[report.id].phase is not report.phase
-            if has_passed or step.size_bytes != report.size_bytes:
+            if has_passed or is_due or step.size_bytes != report.size_bytes:
                 report = evolve(report, size_bytes=step.size_bytes)
                 with suppress(Unavailable):  # the copy goes on during an election
                     await self._propose(report)

@@ -1,14 +1,13 @@
 """Find the image with exactly a task's digest: in the engine, on other nodes, or in a registry."""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any, Protocol
 
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images
-from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.agent.runtimes.docker.images.shared_pulls import MAX_KNOWN, Images, Report
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.model.image import repository_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -35,57 +34,70 @@ class PinnedImages:
     """Gets images by digest. Without a `supply`, they come only from registries."""
 
     def __init__(
-        self, engine: Engine, change: Callable[..., Awaitable[Any]], images: Images, board: Board
+        self, engine: Engine, change: Callable[..., Awaitable[Any]], images: Images
     ) -> None:
         self.supply: Supply | None = None
-        self._engine, self._change, self._images, self._board = engine, change, images, board
+        self._engine, self._change, self._images = engine, change, images
         self._known: dict[tuple[str | None, ...], tuple[str, str]] = {}
 
-    async def get(self, assignment: Assignment) -> tuple[str, str]:
-        """Return a name that means the task's image in the engine, and the image's id."""
-        spec = assignment.spec
+    async def get(
+        self, spec: TaskSpec, report: Report, *, from_nodes: bool = True
+    ) -> tuple[str, str]:
+        """Return a name that means the task's image in the engine, and the image's id.
+
+        Without `from_nodes`, no other node is asked for the image.
+        """
         key = (spec.image, spec.image_digest, spec.platform)
         known = self._known.get(key)
         if known is None or await self._id_of(known[0]) != known[1]:
             try:
-                known = await self._get(assignment)
+                known = await self._get(spec, report, self.supply if from_nodes else None)
             finally:
-                self._board.note_pull(assignment.task.id, "")
+                report("")
             if len(self._known) >= MAX_KNOWN:
                 self._known.clear()
             self._known[key] = known
         return known
 
-    async def _get(self, assignment: Assignment) -> tuple[str, str]:
-        spec, name = assignment.spec, str(assignment.spec.image)
+    async def _get(self, spec: TaskSpec, report: Report, supply: Supply | None) -> tuple[str, str]:
+        name = str(spec.image)
         pulled = f"{repository_of(name)}@{spec.image_digest}"
-        report = partial(self._board.note_pull, assignment.task.id)
         if not await self._change(self._engine.has_image, pulled, spec.platform):
-            if self.supply and (found := await self.supply.pushed(spec, report)):
+            if supply and (found := await supply.pushed(spec, report)):
                 return found
             try:
-                await self._images.get(with_image(assignment, pulled))
+                await self._images.get(evolve(spec, image=pulled), report)
             except RuntimeFailure as failure:
-                return await self._copied(assignment, failure)
+                return await self._copied(spec, report, supply, failure)
         image_id = await self._id_of(pulled)
         if await self._id_of(name) == image_id:
             return name, image_id
         # Engines go by the digest of such a name, and `docker ps` shows its tag.
         return f"{name.partition('@')[0]}@{spec.image_digest}", image_id
 
-    async def _copied(self, assignment: Assignment, failure: RuntimeFailure) -> tuple[str, str]:
+    async def _copied(
+        self, spec: TaskSpec, report: Report, supply: Supply | None, failure: RuntimeFailure
+    ) -> tuple[str, str]:
         """Get an image from another node after its pull has failed."""
-        if not self.supply or failure.reason not in (Reason.PULL_FAILED, Reason.IMAGE_NOT_FOUND):
+        if not supply or failure.reason not in (Reason.PULL_FAILED, Reason.IMAGE_NOT_FOUND):
             raise failure
-        report = partial(self._board.note_pull, assignment.task.id)
         try:
-            found = await self.supply.copied(assignment.spec, report)
+            found = await supply.copied(spec, report)
         except RuntimeFailure as other:
             message = f"{failure.message}; no other node sends it either: {other.message}"
             raise RuntimeFailure(failure.reason, message) from other
         if found is None:
             raise failure
         return found
+
+    async def obtain(self, spec: TaskSpec, report: Report, *, from_nodes: bool = True) -> str:
+        """Get the image by its digest, or else by its pull policy. Return a reference to it."""
+        if spec.image_digest:
+            return (await self.get(spec, report, from_nodes=from_nodes))[1]
+        await self._images.refresh(spec, report)
+        if not await self._change(self._engine.has_image, str(spec.image), spec.platform):
+            await self._images.get(spec, report)
+        return str(spec.image)
 
     async def check(self, container: str, name: str, image_id: str) -> None:
         """Remove a new container, and fail, if its image's name was moved just before."""

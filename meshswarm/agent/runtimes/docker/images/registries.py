@@ -1,9 +1,10 @@
 """Answer questions about registries, and fetch the cluster's login for a pull.
 
-*Invariant:* A login stays in memory, and only for one pull or question.
+*Invariant:* A login stays in memory, and only for one pull, fetch or question.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login
@@ -38,6 +39,7 @@ class Registries:
         self._questions = Calls("docker-registry", MAX_QUESTIONS)
         self._looks = Calls("docker-copies", 2)
         self._manager: Callable[[], Link] | None = None
+        self._lent: list[tuple[str, Login]] = []
 
     def serve(self, endpoint: Endpoint, manager: Callable[[], Link]) -> None:
         """Answer calls on this endpoint. `manager` returns the link to the node's manager."""
@@ -50,11 +52,25 @@ class Registries:
         """Close the connections to the engine."""
         self._engine.close()
 
+    @contextmanager
+    def lent(self, image: str, payloads: tuple[bytes, ...]) -> Iterator[None]:
+        """Within the block, use the login that a manager has sent along, if it has sent one."""
+        host = registry_of(image)
+        entries = [(host, _login_in(payloads, host))] if payloads else []
+        self._lent += entries
+        try:
+            yield
+        finally:
+            for entry in entries:
+                self._lent.remove(entry)
+
     async def login_for(self, image: str) -> Login:
         """Return the cluster's present login for the image's registry; empty if it has none."""
+        host = registry_of(image)
+        if lent := [login for known, login in self._lent if known == host]:
+            return lent[-1]
         if self._manager is None:
             return Login()
-        host = registry_of(image)
         try:
             reply = await self._manager().call(Lane.DATA, LOGIN, host, timeout_s=FETCH_TIMEOUT_S)
             return _login_in(reply.payloads, host)

@@ -16,12 +16,15 @@ from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.images import pull_policy
 from meshswarm.agent.runtimes.docker.images.registries import Registries
-from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import MountKind
-from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
+
+Report = Callable[[str], None]
+"""Takes the image that is being fetched, perhaps with its progress; "" once that is over."""
 
 KNOWN_S = 60.0
 """How long an image's declared volumes are cached."""
@@ -34,10 +37,8 @@ class Images:
     """Manages images. `change` runs calls to the engine, `pulls` runs those that may take
     minutes."""
 
-    def __init__(
-        self, engine: Engine, change: Callable[..., Awaitable[Any]], pulls: Calls, board: Board
-    ) -> None:
-        self._engine, self._change, self._pulls, self._board = engine, change, pulls, board
+    def __init__(self, engine: Engine, change: Callable[..., Awaitable[Any]], pulls: Calls) -> None:
+        self._engine, self._change, self._pulls = engine, change, pulls
         self.require_space: Callable[[str], Awaitable[None]] | None = None
         self.registries = Registries(engine.host)
         self._pulled_now: set[str] = set()
@@ -63,13 +64,13 @@ class Images:
         self._volumes[image] = (time.monotonic(), paths)
         return paths
 
-    async def refresh(self, assignment: Assignment) -> str:
+    async def refresh(self, spec: TaskSpec, report: Report) -> str:
         """Pull an image that is present if its pull policy says so.
 
         If the registry does not answer, return a warning, and the present image is used. With the
         policy `always` that is a failure instead, unless the node only lacks the disk space.
         """
-        spec, asked_s = assignment.spec, time.time_ns() / 1e9
+        asked_s = time.time_ns() / 1e9
         max_age_s = pull_policy.max_age_s(spec.pull_policy)
         if max_age_s is None:
             return ""
@@ -79,38 +80,37 @@ class Images:
         if pull_policy.tagged_s(found) > asked_s - max_age_s:
             return ""
         try:
-            await self._pull(assignment, newer_than_s=asked_s - max_age_s)
+            await self._pull(spec, report, newer_than_s=asked_s - max_age_s)
         except RuntimeFailure as failure:
             if spec.pull_policy == pull_policy.ALWAYS and failure.reason is not Reason.DISK_FULL:
                 raise
-            log.warning("task=%s keeps its older image: %s", assignment.task.name, failure.message)
+            log.warning("image=%s stays the older one: %s", spec.image, failure.message)
             return f"it runs with an older image: {failure.message}"
         return ""
 
-    async def get(self, assignment: Assignment) -> None:
+    async def get(self, spec: TaskSpec, report: Report) -> None:
         """Pull a missing image, unless its pull policy forbids that."""
-        if (refusal := pull_policy.refusal_of(assignment.spec)) is not None:
+        if (refusal := pull_policy.refusal_of(spec)) is not None:
             raise refusal
-        await self._pull(assignment, newer_than_s=None)
+        await self._pull(spec, report, newer_than_s=None)
 
-    async def get_mounted(self, assignment: Assignment) -> None:
+    async def get_mounted(self, spec: TaskSpec, report: Report) -> None:
         """Pull the missing images that the task mounts. The engine does not do that itself."""
-        for mount in assignment.spec.mounts:
+        for mount in spec.mounts:
             if mount.kind is MountKind.IMAGE:
-                spec = evolve(assignment.spec, image=mount.source, platform=None)
-                await self._pull(evolve(assignment, spec=spec), newer_than_s=None)
+                mounted = evolve(spec, image=mount.source, platform=None)
+                await self._pull(mounted, report, newer_than_s=None)
 
-    async def _pull(self, assignment: Assignment, newer_than_s: float | None) -> None:
+    async def _pull(self, spec: TaskSpec, report: Report, newer_than_s: float | None) -> None:
         """Pull an image that is missing, or whose last pull began before `newer_than_s`.
 
         Tasks that want the same image wait for each other.
         """
-        task_id, platform = assignment.task.id, assignment.spec.platform
-        image = str(assignment.spec.image)
+        image, platform = str(spec.image), spec.platform
         self._volumes.pop(image, None)
         lock = self._pulling.setdefault(image, asyncio.Lock())
         if image in self._pulled_now:
-            self._board.note_pull(task_id, image)
+            report(image)
         given_up = threading.Event()
         try:
             async with lock:
@@ -120,7 +120,7 @@ class Images:
                     return
                 await self._check_space(image)
                 began_s = time.time_ns() / 1e9
-                self._board.note_pull(task_id, image)
+                report(image)
                 self._pulled_now.add(image)
                 log.info("docker pulls image=%s", image)
                 login = await self.registries.login_for(image)
@@ -135,7 +135,7 @@ class Images:
         finally:
             given_up.set()
             self._pulled_now.discard(image)
-            self._board.note_pull(task_id, "")
+            report("")
 
     async def _check_space(self, image: str) -> None:
         try:

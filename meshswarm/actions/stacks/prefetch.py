@@ -1,0 +1,302 @@
+"""Let the nodes get a stack's new images before the deploy changes anything that runs."""
+
+import asyncio
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+
+from attrs import Factory, define
+
+from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.client import Client
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.volumes.host_volumes import data_for
+from meshswarm.errors import Denied, MeshswarmError, Unavailable, WaitTimedOut
+from meshswarm.features.images.leader import check_needs
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed, span
+from meshswarm.ids import NodeId
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.node import Availability, Node, NodeRole
+from meshswarm.model.registry import (
+    PREFETCH,
+    PREFETCH_REPORT_S,
+    NeededImage,
+    Prefetch,
+    PrefetchReport,
+    images_needed,
+)
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import TaskState
+from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.handlers.jobs import jobs_of
+from meshswarm.store.lookups.images import users_of
+from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.store.lookups.volumes import places_of
+from meshswarm.store.topics.images import PutImage
+from meshswarm.store.versions import WITH_PREFETCH, behind, is_earlier
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.JOBS,
+    Table.TASKS,
+    Table.IMAGES,
+    Table.HELD_VOLUMES,
+)
+
+SILENCE_S = 5 * PREFETCH_REPORT_S
+"""A node that reports nothing for this time counts as not answering."""
+
+LEAST_S = 10.0
+"""How long the nodes may take even if the deploy has a shorter timeout."""
+
+GRACE_S = 10.0
+"""How long the other nodes are awaited once one node has the image."""
+
+MAX_FIRST = 8
+"""How many of the nodes that run a service are asked. The others get the image with their tasks."""
+
+MAX_NODES = 24
+"""How many nodes are asked for one image at most."""
+
+MAX_TOGETHER = 16
+"""How many fetches are under way at once."""
+
+UNCHANGED = "nothing was changed"
+
+
+@define
+class Search:
+    """The search for one image on the nodes that may run the services that need it."""
+
+    needed: NeededImage
+    services: list[str]
+    first: list[Node]
+    """The nodes that run the services now. They are asked together."""
+    others: list[Node]
+    """The other suitable nodes, which are asked only while no node has the image."""
+    is_decisive: bool
+    """False if the tasks may get the image even if all answers are failures."""
+    is_found: bool = False
+    failures: dict[NodeId, str] = Factory(dict)
+
+    @property
+    def is_refused(self) -> bool:
+        """Return whether the image cannot be had. A silent node of the services may have it."""
+        have_answered = all(node.id in self.failures for node in self.first)
+        return not self.is_found and bool(self.failures) and have_answered and self.is_decisive
+
+    def causes(self) -> Iterator[str]:
+        """Yield each different failure, with its nodes."""
+        nodes = [one for one in (*self.first, *self.others) if one.id in self.failures]
+        for text in dict.fromkeys(self.failures[one.id] for one in nodes):
+            names = [one.name for one in nodes if self.failures[one.id] == text]
+            yield f"on {listed(names, most=3)}: {text}"
+
+
+async def prefetch_images(
+    client: Client, before: View, stack: StackSpec, timeout_s: float, tell: Tell
+) -> None:
+    """Get the images of the services and jobs that a deploy changes in an existing stack.
+
+    :raises MeshswarmError: if no suitable node that answers can get one of the images.
+    :raises WaitTimedOut: if no node has one of them after `timeout_s`.
+    """
+    if not (specs := changed_specs(before, stack)):
+        return
+    view = await client.read(*TABLES)
+    searches = searches_for(view, specs)
+    await _admit(client, view, searches)
+    asking = _Asking(client, view, stack.name, tell)
+    timeout_s = max(timeout_s, LEAST_S)
+    try:
+        async with asyncio.timeout(timeout_s):
+            await asking.search_all(searches)
+    except TimeoutError:
+        if late := sorted({one.needed.image for one in searches if not one.is_found}):
+            raise WaitTimedOut(
+                f"no node got {listed(late)} within {span(1_000 * timeout_s)}",
+                hint=f"{UNCHANGED}; deploy again with a longer --timeout",
+            ) from None
+    if refused := [one for one in searches if one.is_refused]:
+        images = listed(sorted({one.needed.image for one in refused}))
+        names = listed(sorted({name for one in refused for name in one.services}), most=5)
+        raise MeshswarmError(
+            f"no node can get {images} for {names}; {UNCHANGED}",
+            details=list(dict.fromkeys(cause for one in refused for cause in one.causes())),
+            hint="correct the name in the file, or send the image: `meshswarm image push IMAGE`",
+        )
+    for search in searches:
+        is_needed = not search.is_found or any(one.id in search.failures for one in search.first)
+        for cause in search.causes() if is_needed else ():
+            tell(warning(f"{listed(search.services, most=3)} may not start {cause}"))
+
+
+def changed_specs(view: View, stack: StackSpec) -> list[ServiceSpec]:
+    """Return the services and jobs that will get new tasks; none if the stack is new. Pure."""
+    present = {one.spec.name: one.spec for one in view.services_of(stack.name)}
+    present |= {job.spec.service.name: job.spec.service for job in jobs_of(view, stack.name)}
+
+    def is_changed(spec: ServiceSpec) -> bool:
+        old = present.get(spec.name)
+        return old is None or _is_off(old) or not is_as_asked(spec.task, old.task)
+
+    specs = (*stack.services, *(job.service for job in stack.jobs)) if present else ()
+    return [
+        one for one in specs if images_needed(one.task) and not _is_off(one) and is_changed(one)
+    ]
+
+
+def _is_off(spec: ServiceSpec) -> bool:
+    return spec.replicas == 0 and spec.autoscale is None and not spec.mode.is_global
+
+
+def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
+    """Return whom to ask for each image. Services with the same image and nodes share a search."""
+    managers = [node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER]
+    if behind(view, managers, WITH_PREFETCH) is not None:
+        return []
+    able = {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_PREFETCH)}
+    found: dict[object, Search] = {}
+    for spec in specs:
+        service = view.service_named(spec.name)
+        tasks = view.tasks_of(service.id) if service else ()
+        used = {
+            one.node_id for one in tasks if one.is_live and one.status.state is TaskState.RUNNING
+        }
+        suited = _suited(view, spec, used)
+        first = [one for one in suited if one.id in used and one.id in able][:MAX_FIRST]
+        others = [one for one in suited if one.id in able and one not in first]
+        nodes = (*first, *others)[:MAX_NODES]
+        # A node that cannot be asked may have an image that was loaded there by hand.
+        can_ask_all = all(one.id in able for one in suited if one.id in used)
+        for needed in images_needed(spec.task) if nodes else ():
+            # A task could copy a registry's image from the nodes that run it.
+            is_copyable = needed.digest not in view.images and _runs(view, needed.digest)
+            search = Search(
+                needed, [], first, list(nodes[len(first) :]), can_ask_all and not is_copyable
+            )
+            key = (needed, len(first), search.is_decisive, *(one.id for one in nodes))
+            found.setdefault(key, search).services.append(spec.name)
+    return list(found.values())
+
+
+def _suited(view: View, spec: ServiceSpec, used: Collection[NodeId | None]) -> list[Node]:
+    """Return the nodes that may run the service: those with its data, if it has any."""
+    bound = {
+        place
+        for row in view.held_volumes.values()
+        if row.service == spec.name
+        for name, place in places_of(row).items()
+        if name in data_for(spec, spec.task, row.slot)
+    }
+    return [
+        node
+        for node in filter(suits(spec.task), view.sorted_nodes())
+        if node.id in bound
+        or (not bound and (node.id in used or node.availability is Availability.ACTIVE))
+    ]
+
+
+def _runs(view: View, digest: str) -> bool:
+    """Return whether a service with this digest has a running task."""
+    services = map(view.service_named, users_of(view, digest) if digest else ())
+    tasks = (task for one in services if one is not None for task in view.tasks_of(one.id))
+    running = (task for task in tasks if task.status.state is TaskState.RUNNING)
+    return any(view.spec_of(task).task.image_digest == digest for task in running)
+
+
+async def _admit(client: Client, view: View, searches: Sequence[Search]) -> None:
+    """Add nodes to the targets of pushed images, since only those may read the layers."""
+    for digest in {one.needed.digest for one in searches}:
+        if (image := view.images.get(digest)) is None:
+            continue
+        own = (one for one in searches if one.needed.digest == digest)
+        asked = (node for one in own for node in (*one.first, *one.others))
+        if new := [node.id for node in asked if not _may_read(view, node, digest)]:
+            await client.propose(PutImage(manifest=image.manifest, nodes=(*image.nodes, *new)))
+
+
+def _may_read(view: View, node: Node, digest: str) -> bool:
+    """Return whether the managers let the node get the image from other nodes."""
+    try:
+        check_needs(view, node.id, digest)
+    except Denied:
+        return node.role is NodeRole.MANAGER
+    return True
+
+
+class _Asking:
+    """The questions of one deploy to the nodes."""
+
+    def __init__(self, client: Client, view: View, stack: str, tell: Tell) -> None:
+        self._client, self._view, self._stack, self._tell = client, view, stack, tell
+        self._turns = asyncio.Semaphore(MAX_TOGETHER)
+
+    async def search_all(self, searches: Sequence[Search]) -> None:
+        """Fill in the results of all searches."""
+        async with asyncio.TaskGroup() as group:
+            for search in searches:
+                group.create_task(self._search(search), name="search for an image")
+
+    async def _search(self, search: Search) -> None:
+        """Ask the present nodes, or else one node. If that fails, ask all the others."""
+        nodes, count = [*search.first, *search.others], len(search.first) or 1
+        await self._ask_all(search, nodes[:count])
+        if not search.is_found:
+            await self._ask_all(search, nodes[count:], grace_s=0)
+
+    async def _ask_all(
+        self, search: Search, nodes: Sequence[Node], grace_s: float = GRACE_S
+    ) -> None:
+        async def ask(node: Node) -> None:
+            async with self._turns:
+                await self._ask(search, node)
+            if search.is_found and grace.when() is None:
+                grace.reschedule(asyncio.get_running_loop().time() + grace_s)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as grace, asyncio.TaskGroup() as group:
+                for node in nodes:
+                    group.create_task(ask(node), name=f"prefetch on {node.name}")
+
+    async def _ask(self, search: Search, node: Node) -> None:
+        digest = search.needed.digest
+        from_nodes = digest in self._view.images or _may_read(self._view, node, digest)
+        asked = Prefetch(
+            node_id=node.id, stack=self._stack, needed=search.needed, from_nodes=from_nodes
+        )
+        try:
+            last = await self._last_report(asked, node)
+        except Denied:
+            return  # the cluster will refuse the stack for the same reason, in better words
+        except (MeshswarmError, TimeoutError) as error:
+            why = error.message if isinstance(error, MeshswarmError) else "it is silent"
+            self._tell(note(f"{node.name} could not be asked for {search.needed.image}: {why}"))
+            return
+        if last.is_done:
+            search.is_found = True
+        else:
+            search.failures[node.id] = last.failure
+
+    async def _last_report(self, asked: Prefetch, node: Node) -> PrefetchReport:
+        """Pass the node's progress on, and return its result. Raises `TimeoutError` on silence."""
+        said, link, loop = "", self._client.links[0], asyncio.get_running_loop()
+        async with (
+            asyncio.timeout(SILENCE_S) as silence,
+            link.stream(Lane.BULK, PREFETCH, codec.unstructure(asked)) as chunks,
+        ):
+            async for chunk in chunks:
+                report: PrefetchReport = codec.structure(chunk.body, PrefetchReport, lenient=True)
+                if report.is_done or report.failure:
+                    return report
+                silence.reschedule(loop.time() + SILENCE_S)
+                # A transfer from another node reports a sentence, and a pull only the name.
+                is_sentence = " " in report.progress
+                text = report.progress if is_sentence else f"{node.name} gets {asked.needed.image}"
+                if text != said:
+                    self._tell(info(f"before the deploy: {(said := text)}"))
+        raise Unavailable("its answer ended early")
