@@ -95,6 +95,8 @@ class ImageName:
     """The log index of the push."""
     is_current: bool = True
     """False once the name means another image."""
+    sources: str = ""
+    """The digest of the sources from which a deploy built the image; empty if it is not known."""
 
 
 @frozen(kw_only=True)

@@ -92,6 +92,10 @@ class EngineCopy:
     is_pulled: bool = False
     """Whether it surely is from the registry. A containerd store gives any image a digest."""
     created_ms: int = 0
+    id: str = ""
+    """Its id in the engine; empty from agents before release 0.4."""
+    containers: tuple[str, ...] = ()
+    """The short ids of its running containers, unless it `is_pulled`."""
 
 
 @frozen(kw_only=True)

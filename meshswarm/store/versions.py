@@ -53,6 +53,9 @@ WITH_NETWORKS = WITH_ENCRYPTION = WITH_RESTARTS = (0, 2)
 WITH_TRANSFERS = (0, 3)
 """The first release that sends images and volumes over the mesh."""
 
+WITH_SOURCES = (0, 4)
+"""The first release that records the sources of a built image."""
+
 WITH_HOST_PATHS = (0, 4)
 """The first release in which a path of the host binds a slot."""
 

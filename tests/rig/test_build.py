@@ -82,12 +82,39 @@ def test_only_a_changed_and_successful_build_replaces_tasks(
 
     write(folder, {"base/word": "other ", "app/step": "printf 'no luck'; exit 7"})
     assert "sh /app/step\n  - no luck\n" in deploy(hosts, folder, option, code=1)
-    assert "come from the cluster" in deploy(hosts, folder)
+    said = deploy(hosts, folder)
+    assert "come from the cluster" in said
+    assert f"the sources of {stack}-app have changed" in said
 
     write(folder, FILES | {"app/step": "echo two >> /word"})
     deploy(hosts, folder, option)
     assert words(hosts, f"{stack}_app") == ["base two"] * 3
     assert hosts.running(f"{stack}_base") == base
+
+
+def test_a_build_for_staging_does_not_reach_production(hosts, tmp_path, monkeypatch):
+    engine = hosts.engines["a"]
+    monkeypatch.setenv("DOCKER_HOST", engine.url)
+    service = "command: [sleep, '1000'], stop_signal: SIGKILL, network_mode: none, image: myapp"
+    service += ", deploy: {placement: {constraints: [node.hostname == a]}}"
+    files = {"compose.yml": f"services: {{web: {{build: ., {service}}}}}", "word": "tested"}
+    write(tmp_path, files | {"Dockerfile": f"FROM {IMAGE}\nCOPY word /"})
+    never = "--resolve-image=never"
+    deploy(hosts, tmp_path, "-p", "prod", "--build")
+    write(tmp_path, {"word": "untested"})
+    deploy(hosts, tmp_path, "-p", "stage", "--build")
+    assert "the sources of myapp have changed" in deploy(hosts, tmp_path, "-p", "prod", never)
+    assert (words(hosts, "prod_web"), words(hosts, "stage_web")) == (["tested"], ["untested"])
+    assert "built for the stack stage" in deploy(hosts, tmp_path, "-p", "new", never, code=6)
+
+    write(plain := tmp_path / "plain", {"compose.yml": f"services: {{web: {{{service}}}}}"})
+    deploy(hosts, plain, never)
+    write(tmp_path, {"word": "next"})
+    assert "stays the image of plain_web" in deploy(hosts, tmp_path, "-p", "stage", "--build")
+    assert "built again" not in deploy(hosts, plain, never)
+    engine.docker("commit", hosts.running("stage_web")[0].id, "myapp")
+    assert "myapp was built again on a" in deploy(hosts, plain, never)
+    assert "myapp was built again on this host" in deploy(hosts, tmp_path, "-p", "stage", never)
 
 
 def test_ctrl_c_ends_the_build_on_the_node(hosts, tmp_path, monkeypatch):

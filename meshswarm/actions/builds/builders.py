@@ -51,11 +51,27 @@ class OnClient:
                         show(line)
         return work.image_id
 
-    async def push(self, name: str, image_id: str, nodes: list[NodeId] | None) -> Image:
-        """Hand a built image to the cluster."""
+    async def push(
+        self,
+        name: str,
+        image_id: str,
+        nodes: list[NodeId] | None,
+        sources: str = "",
+        *,
+        is_shared: bool = False,
+    ) -> Image:
+        """Hand a built image to the cluster. A name that `is_shared` holds for all stacks."""
         # An agent that shares the engine may have given the name back to the running image.
         self._engine.tag(image_id, name)
-        return await push_image(self._client, name, stack=self._stack, nodes=nodes, tell=self._tell)
+        return await push_image(
+            self._client,
+            name,
+            source=image_id,
+            stack="" if is_shared else self._stack,
+            sources=sources,
+            nodes=nodes,
+            tell=self._tell,
+        )
 
 
 class OnNode:
@@ -83,14 +99,23 @@ class OnNode:
         self._built |= dict.fromkeys(map(familiar, recipe.names), own)
         return image_id
 
-    async def push(self, name: str, image_id: str, nodes: list[NodeId] | None) -> Image:
-        """Hand a built image to the cluster."""
+    async def push(
+        self,
+        name: str,
+        image_id: str,
+        nodes: list[NodeId] | None,
+        sources: str = "",
+        *,
+        is_shared: bool = False,
+    ) -> Image:
+        """Hand a built image to the cluster. A name that `is_shared` holds for all stacks."""
         return await push_from_node(
             self._client,
             self._node_id,
             name,
             source=image_id,
-            stack=self._stack,
+            stack="" if is_shared else self._stack,
+            sources=sources,
             nodes=nodes,
             tell=self._tell,
         )

@@ -1,14 +1,19 @@
 """Decide which images a deploy builds, and tell the user what happens to the others."""
 
+from collections.abc import Iterable, Sequence
+
 from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.order import in_order
-from meshswarm.actions.events import Tell, info, note
+from meshswarm.actions.builds.sources import sources_of
+from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import listed
-from meshswarm.store.lookups.images import image_named
+from meshswarm.model.image import familiar
+from meshswarm.store.lookups.images import image_named, naming_of
 from meshswarm.store.view import Table, View
 
 
@@ -41,14 +46,64 @@ def wanted_builds(view: View, loaded: Loaded, rebuild: bool | None, tell: Tell) 
     return wanted
 
 
-async def foretell_builds(client: Client, loaded: Loaded, rebuild: bool | None, tell: Tell) -> None:
-    """Report which images a deploy would build, after checking their Dockerfiles and order."""
+async def recorded_sources(build: Build, every: Sequence[Build], tell: Tell) -> str:
+    """Return the digest of a build's sources; empty, with a note, if they cannot be read."""
+    try:
+        return await Calls("build sources", 1).run(sources_of, build, every)
+    except Invalid as error:
+        tell(note(f"changes in the sources of {build.service} go unnoticed: {error.message}"))
+        return ""
+
+
+async def changed_builds(
+    view: View, loaded: Loaded, builds: Iterable[Build], tell: Tell
+) -> list[Build]:
+    """Return those of `builds` whose sources differ from the ones of the cluster's image."""
+    changed = []
+    for build in builds:
+        naming = naming_of(view, build.image, loaded.spec.name)
+        if naming is not None and naming.sources:
+            sources = await recorded_sources(build, loaded.builds, tell)
+            if sources not in ("", naming.sources):
+                changed.append(build)
+    return changed
+
+
+async def chosen_builds(
+    view: View, loaded: Loaded, rebuild: bool | None, tell: Tell
+) -> list[Build]:
+    """Return the `wanted_builds`, and warn of other images whose sources have changed.
+
+    These are not built unasked: the folder may hold work that is not meant for this stack.
+    """
+    wanted = wanted_builds(view, loaded, rebuild, tell)
+    kept = [build for build in loaded.builds if build not in wanted and rebuild is None]
+    for image in dict.fromkeys(one.image for one in await changed_builds(view, loaded, kept, tell)):
+        tell(
+            warning(
+                f"the sources of {image} have changed since it was built for {loaded.spec.name}, "
+                "which keeps the earlier image; `meshswarm deploy --build` builds and runs them"
+            )
+        )
+    return wanted
+
+
+async def foretell_builds(
+    client: Client, loaded: Loaded, rebuild: bool | None, tell: Tell
+) -> set[str]:
+    """Report which images a deploy would build, after checking their Dockerfiles and order.
+
+    Return the `familiar` names of those that would be built from changed sources.
+    """
     if not loaded.builds:
-        return
-    wanted = wanted_builds(await client.read(Table.IMAGES), loaded, rebuild, tell)
+        return set()
+    view = await client.read(Table.IMAGES)
+    wanted = await chosen_builds(view, loaded, rebuild, tell)
     images = {build.image for build in wanted}
     for build in in_order(wanted, loaded.builds, dockerfile_of):
         purpose = ", only as the base of another" if images.isdisjoint(build.recipe.names) else ""
         tell(info(f"would build {listed(build.recipe.names)}{purpose}"))
-    if wanted:
+    changed = await changed_builds(view, loaded, wanted, tell)
+    if len(changed) < len(wanted):
         tell(note("a build that changes an image replaces its tasks, which is not shown here"))
+    return {familiar(name) for build in changed for name in build.recipe.names}

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO
 
+from meshswarm.actions.builds.dockerfile import copied_by
 from meshswarm.actions.builds.dockerignore import Ignored
 from meshswarm.actions.stacks.project import read
 from meshswarm.compose.convert.build_specs import Build
@@ -67,6 +68,23 @@ def pack(build: Build, text: str, into: IO[bytes], most_bytes: int | None = None
             hint=f"list what the build does not need in {root}/.dockerignore",
         ) from error
     return name
+
+
+def used_paths(build: Build, text: str) -> list[str]:
+    """Return the paths of the context that the Dockerfile `text` reads. Raises `OSError`."""
+    root, ignored, patterns = Path(build.folder).resolve(), _ignored(build), copied_by(text)
+    found = (one for pattern in patterns if pattern != "." for one in root.glob(pattern))
+    # A builder follows a link that an instruction names, to any place in the context.
+    if "." in patterns or "**" in "".join(patterns) or any(one != one.resolve() for one in found):
+        return list(_paths(root, "", ignored))
+    paths = set()
+    for one in (one for pattern in patterns for one in root.glob(pattern)):
+        path = one.relative_to(root).as_posix()
+        if path not in ignored:
+            paths.add(path)
+        if one.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
+            paths.update(_paths(root, f"{path}/", ignored))
+    return sorted(paths)
 
 
 def _path_of(build: Build) -> Path:

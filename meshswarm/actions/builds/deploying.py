@@ -8,10 +8,12 @@ from attrs import evolve
 
 from meshswarm.actions.builds import buildx
 from meshswarm.actions.builds.builders import OnClient, OnNode, platform_of
+from meshswarm.actions.builds.choice import recorded_sources
 from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.on_node import builder_named
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.events import Tell, info, note
+from meshswarm.actions.images.look_alikes import unpinned_users
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
@@ -48,23 +50,42 @@ async def build_and_push(
     with ExitStack() as resources:
         builder: OnClient | OnNode
         if node is None:
-            builder = OnClient(
-                client, spec.name, resources.enter_context(closing(ClientEngine())), tell
-            )
+            engine = resources.enter_context(closing(ClientEngine()))
+            builder = OnClient(client, spec.name, engine, tell)
+            for name in (name for build in builds for name in build.recipe.names):
+                users = unpinned_users(view, name, spec.name)
+                if users and (holder := engine.holder_of(name)):
+                    # This may be a node's engine, where the name decides what these services run.
+                    resources.callback(engine.tag, holder, name)
+                    tell(note(f"in this host's engine, {name} stays the image of {listed(users)}"))
         else:
             builder = OnNode(client, spec.name, builder_named(view, node), tell)
         scope_of(client, view, spec.name)  # refuse now if the client may not push
-        built: dict[str, tuple[str, list[NodeId] | None]] = {}
+        built: dict[str, tuple[str, list[NodeId] | None, str]] = {}
         for build in builds:
+            sources = await recorded_sources(build, loaded.builds, tell)
             nodes = _nodes_for(view, spec, build.recipe.names)
             platform = platform_for(build, set(map(platform_of, nodes)), builder.platform)
             image_id = await _built(builder, build, platform, tell)
             actual = f"{platform or builder.platform}/"
             fitting = [one.id for one in nodes if actual.startswith(f"{platform_of(one)}/")]
-            built |= dict.fromkeys(map(familiar, build.recipe.names), (image_id, fitting or None))
+            result = (image_id, fitting or None, sources)
+            built |= dict.fromkeys(map(familiar, build.recipe.names), result)
         names = dict.fromkeys(familiar(name) for build in wanted for name in build.recipe.names)
-        digests = {name: (await builder.push(name, *built[name])).digest for name in names}
+        shared = _shared_names(client, view, loaded)
+        digests = {
+            name: (await builder.push(name, *built[name], is_shared=name in shared)).digest
+            for name in names
+        }
     return evolve(loaded, spec=_pinned(spec, digests))
+
+
+def _shared_names(client: Client, view: View, loaded: Loaded) -> set[str]:
+    """Return the names that hold for all stacks: `STACK-SERVICE`, which no other stack builds."""
+    member = view.members.get(client.member_id)
+    if member is not None and member.access.stacks:
+        return set()
+    return {familiar(build.image) for build in loaded.builds if not build.is_named}
 
 
 def _check_names(build: Build) -> None:

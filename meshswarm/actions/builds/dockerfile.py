@@ -1,5 +1,7 @@
 """Find the images that a Dockerfile uses, to order builds and to pull with logins."""
 
+import json
+import posixpath
 import re
 import shlex
 from collections.abc import Iterator, Mapping
@@ -66,6 +68,33 @@ def images_in(text: str, args: Mapping[str, str], target: str = "") -> tuple[str
             elif stage not in needed:
                 needed.append(stage)
     return tuple(one for one in dict.fromkeys(found) if _IMAGE.fullmatch(one) and one != "scratch")
+
+
+def copied_by(text: str) -> list[str]:
+    """Return the patterns of the context's paths that a Dockerfile reads; `.` is the whole context.
+
+    Where only the builder can tell, as with variables, the whole context counts.
+    """
+    found: list[str] = []
+    for _, keyword, flags, rest in _instructions(text):
+        if keyword in ("COPY", "ADD") and not _FROM.search(flags):
+            found += [one for one in _words(rest)[:-1] if not one.startswith("<<")]
+        elif keyword == "RUN":
+            for mount in re.findall(r"--mount=(\S+)", flags.replace('"', "")):
+                given = dict(part.partition("=")[::2] for part in mount.split(","))
+                if given.get("type", "bind") == "bind" and "from" not in given:
+                    found.append(given.get("source") or given.get("src") or ".")
+    is_unsure = any(re.search(r"""[$\\'"\[!#]""", one) for one in found)
+    return (
+        ["."] if is_unsure else [posixpath.normpath(f"/{one}").lstrip("/") or "." for one in found]
+    )
+
+
+def _words(rest: str) -> list[str]:
+    with suppress(ValueError):  # not the JSON form
+        if rest.startswith("["):
+            return [str(one) for one in json.loads(rest)]
+    return rest.split()
 
 
 def renamed(text: str, args: Mapping[str, str], names: Mapping[str, str]) -> str:

@@ -16,7 +16,10 @@ from meshswarm.model.image_messages import PIECE_BYTES
 class LocalImage:
     """An image in an engine. It is saved only when its content is needed, and only once."""
 
-    def __init__(self, engine: ImageEngine, name: str, tell: Tell = ignore) -> None:
+    def __init__(
+        self, engine: ImageEngine, name: str, tell: Tell = ignore, source: str = ""
+    ) -> None:
+        self._source = source or name
         self._engine, self._name, self._tell = engine, name, tell
         self._calls = Calls("image save", 1)
         self._saving = asyncio.Lock()
@@ -32,7 +35,7 @@ class LocalImage:
     async def inspect(self) -> EngineImage:
         """Return the image that had the name at the first call. Raises `NotFound`."""
         try:
-            self._found = self._found or await self._calls.run(self._engine.inspect, self._name)
+            self._found = self._found or await self._calls.run(self._engine.inspect, self._source)
         except RuntimeFailure as error:
             raise MeshswarmError(
                 f"cannot read {self._name} on this host: {error.message}",

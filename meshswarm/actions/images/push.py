@@ -7,6 +7,8 @@ from collections.abc import Collection
 from contextlib import closing
 from functools import partial
 
+from attrs import evolve
+
 from meshswarm.actions.events import Tell, ignore, info, warn, warning
 from meshswarm.actions.images.chain import chain_of
 from meshswarm.actions.images.delivery import Delivery
@@ -20,9 +22,11 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.image import Image, Manifest, short
 from meshswarm.model.image_messages import EXPORT
+from meshswarm.model.node import NodeRole
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.lookups.images import KEEPERS
 from meshswarm.store.topics.images import NameImage, PutImage
+from meshswarm.store.versions import WITH_SOURCES, behind
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.IMAGES, Table.MEMBERS)
@@ -35,7 +39,9 @@ async def push_image(
     client: Client,
     name: str,
     *,
+    source: str = "",
     stack: str = "",
+    sources: str = "",
     nodes: Collection[NodeId] | None = None,
     wait_for_all: bool = False,
     engine_host: str = "",
@@ -44,18 +50,20 @@ async def push_image(
 ) -> Image:
     """Push an image of the client's engine, and return its row once the first nodes have it.
 
-    The name holds only for `stack` if the client is limited to stacks. Without `nodes`, all nodes
-    of the image's platform get it.
+    The engine has the image as `source`, or else as `name`. With `stack`, the name holds only for
+    that stack. `sources` is the digest of a build's sources. Without `nodes`, all nodes of the
+    image's platform get it.
     """
     check_name(name)
     view = await client.read(*TABLES)
     scope = scope_of(client, view, stack)
-    with closing(LocalImage(engine or ImageEngine(engine_host), name, tell)) as local:
+    with closing(LocalImage(engine or ImageEngine(engine_host), name, tell, source)) as local:
         found = await local.inspect()
         _refuse_id(name, found.id)
         chain = _chain(view, name, found.platform, nodes, tell)
         manifest = _pushed_before(view, found, scope) or await local.manifest()
         naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=found.id)
+        naming = _with_sources(view, naming, sources)
         delivery = Delivery(client, view, chain, name, local, tell)
         return await _deliver(client, delivery, manifest, naming, wait_for_all, tell)
 
@@ -67,6 +75,7 @@ async def push_from_node(
     *,
     source: str = "",
     stack: str = "",
+    sources: str = "",
     nodes: Collection[NodeId] | None = None,
     wait_for_all: bool = False,
     tell: Tell = ignore,
@@ -82,8 +91,15 @@ async def push_from_node(
     _refuse_id(name, source_id)
     chain = {node_id: False} | _chain(view, name, manifest.platform, nodes, tell)
     naming = NameImage(digest=manifest.digest, name=name, stack=scope, source_id=source_id)
+    naming = _with_sources(view, naming, sources)
     delivery = Delivery(client, view, chain, name, None, tell)
     return await _deliver(client, delivery, manifest, naming, wait_for_all, tell)
+
+
+def _with_sources(view: View, naming: NameImage, sources: str) -> NameImage:
+    """Add the digest of the sources, unless a manager of an earlier release would refuse it."""
+    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
+    return naming if behind(view, managers, WITH_SOURCES) else evolve(naming, sources=sources)
 
 
 def _refuse_id(name: str, image_id: str) -> None:

@@ -7,17 +7,18 @@ from meshswarm.store.view import View
 
 
 def scope_of(client: Client, view: View, stack: str) -> str:
-    """Return the stack to which this client's names are limited; empty if they hold for all.
+    """Return the stack for which a name holds; empty if it holds for all.
 
-    Managers enforce the same. This check only refuses before an image is read and sent.
+    That is `stack`, or the only stack of a limited client. Managers enforce the limits too. This
+    check only refuses before an image is read and sent.
     """
     member = view.members.get(client.member_id)
     if member is None:
-        return ""
+        return stack
     check_role(member.name, member.access, Need(AccessRole.DEPLOY, "changing images"))
     stacks = member.access.stacks
     if not stacks:
-        return ""
+        return stack
     if stack in stacks or (not stack and len(stacks) == 1):
         return stack or stacks[0]
     raise Denied(

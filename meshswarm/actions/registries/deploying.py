@@ -23,7 +23,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.lookups.images import image_named
+from meshswarm.store.lookups.images import naming_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
@@ -113,11 +113,12 @@ async def _newest(client: Client, spec: ServiceSpec) -> ServiceSpec:
 async def _tell_if_pushed(client: Client, spec: ServiceSpec, tell: Tell) -> None:
     """Say that a pushed image hides the registry's image of the same name."""
     name = str(spec.task.image)
-    if is_tag(name) and image_named(await client.read(Table.IMAGES), name, spec.stack):
+    if is_tag(name) and (naming := naming_of(await client.read(Table.IMAGES), name, spec.stack)):
+        scope = f" --stack {naming.stack}" if naming.stack else ""
         tell(
             note(
                 f"{name} was built or pushed for the cluster, so no registry was asked; "
-                f"to use a registry again: `meshswarm image rm --force {name}`"
+                f"to use a registry again: `meshswarm image rm --force {name}{scope}`"
             )
         )
 

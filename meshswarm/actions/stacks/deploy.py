@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from attrs import Factory, frozen
 
-from meshswarm.actions.builds.choice import wanted_builds
+from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import (
     warn_of_names,
     warn_of_ports,
@@ -91,7 +91,7 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
         Table.SERVICES, Table.JOBS, Table.RUNS, Table.NODES, Table.IMAGES, Table.MEMBERS
     )
     removed_by(view, loaded.spec, replace=choices.replace)  # another project must keep its images
-    if not (wanted := wanted_builds(view, loaded, choices.rebuild, tell)):
+    if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell)):
         return loaded
     from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
 

@@ -6,17 +6,20 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import foretell_builds
 from meshswarm.actions.checks.after import warn_of_volumes
+from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.events import Effects, Tell, ignore
 from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare
+from meshswarm.actions.stacks.stack_plan import SOURCES
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.formats.wording import count
 from meshswarm.ids import Index
+from meshswarm.model.image import familiar
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutStack
@@ -38,6 +41,8 @@ class Planned:
     """The cluster's answer for each name: `created`, `unchanged` and the like."""
     specs: tuple[ServiceSpec, ...] = ()
     """The services of the stack as the deploy would leave them."""
+    rebuilt: frozenset[str] = frozenset()
+    """The services and jobs whose image would be built from changed sources."""
     before: View = View()
     after: View = View()
 
@@ -61,7 +66,7 @@ async def dry_run(
     try:
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
-        await foretell_builds(client, loaded, choices.rebuild, tell)
+        images = await foretell_builds(client, loaded, choices.rebuild, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)
         stack = await with_contents(client, view, loaded, stack, tell, sends=False)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
@@ -75,9 +80,15 @@ async def dry_run(
             return Planned(refused=applied.outcome.error)
         after, effects = applied.view, applied.outcome.effects
     warn_of_volumes(view, stack.services, tell)
+    rebuilt = {one.name for one in specs_of(stack) if familiar(one.task.image or "") in images}
+    rebuilt -= {name for name, effect in effects if effect == "created"}
+    effects = tuple((name, "updated" if name in rebuilt else effect) for name, effect in effects)
     changed = [(name, effect) for name, effect in effects if effect != "unchanged"]
     return Planned(
-        changes={name: _change(view, after, name) or effect for name, effect in changed},
+        changes={
+            name: _change(view, after, name, name in rebuilt) or effect for name, effect in changed
+        },
+        rebuilt=frozenset(rebuilt),
         unchanged=len(effects) - len(changed),
         commands=commands,
         effects=effects,
@@ -87,7 +98,8 @@ async def dry_run(
     )
 
 
-def _change(before: View, after: View, name: str) -> str:
+def _change(before: View, after: View, name: str, is_rebuilt: bool) -> str:
     """Return the changes in the service's spec, or "" if the service is new, removed or a job."""
     old, new = before.service_named(name), after.service_named(name)
-    return spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""
+    text = spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""
+    return ", ".join(filter(None, (str(SOURCES) if is_rebuilt else "", text)))

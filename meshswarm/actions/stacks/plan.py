@@ -41,5 +41,7 @@ async def plan(
         foreseen, end = forecast_with_view(found.before, question, now_ms())
         by_name = {one.name: one for one in foreseen.services}
     warn_of_names(end, loaded.spec.name, tell=record)
-    changes = plan_of(loaded.spec.name, found.before, found.after, found.effects, by_name)
+    changes = plan_of(
+        loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
+    )
     return Plan(changes=changes, forecast=foreseen, dry_run=found, warnings=record.result.warnings)

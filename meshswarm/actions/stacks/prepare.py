@@ -14,6 +14,7 @@ from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, note
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import locate
+from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
 from meshswarm.actions.stacks.folder_sending import check_folders
@@ -96,4 +97,8 @@ async def prepare(
         services=tuple(specs[spec.name] for spec in stack.services),
         jobs=tuple(evolve(job, service=specs[job.service.name]) for job in stack.jobs),
     )
-    return await resolved_stack(client, stack, choices.resolve, tell), located.commands
+    stack = await resolved_stack(client, stack, choices.resolve, tell)
+    await check_engines(
+        client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
+    )
+    return stack, located.commands

@@ -1,6 +1,6 @@
 """Plan a deploy service by service, as values for people and programs. Pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import Factory, frozen
 
@@ -18,6 +18,9 @@ UNCHANGED = "unchanged"
 
 DEPENDENCY = Change(field="dependency", verb="changed")
 """The reason for the restart of a service that follows the updates of another one."""
+
+SOURCES = Change(field="sources of the image", verb="changed")
+"""The reason for a new image whose digest only the build will tell."""
 
 
 @frozen(kw_only=True)
@@ -81,31 +84,40 @@ def plan_of(
     after: View,
     effects: Sequence[tuple[str, str]],
     forecasts: Mapping[str, ServiceForecast],
+    rebuilt: Collection[str] = (),
 ) -> StackPlan:
     """Return the plan.
 
-    `after` is the view with the new stack, and `effects` are the changes in it.
+    `after` is the view with the new stack, and `effects` are the changes in it. The services and
+    jobs in `rebuilt` get an image from changed sources.
     """
     changed = [(name, effect) for name, effect in effects if effect != UNCHANGED]
     return StackPlan(
         stack=stack,
         services=tuple(
-            _service(name, effect, before, after, forecasts.get(name)) for name, effect in changed
+            _service(name, effect, before, after, forecasts.get(name), name in rebuilt)
+            for name, effect in changed
         ),
         unchanged=sum(effect == UNCHANGED for _, effect in effects),
     )
 
 
 def _service(
-    name: str, effect: str, before: View, after: View, forecast: ServiceForecast | None
+    name: str,
+    effect: str,
+    before: View,
+    after: View,
+    forecast: ServiceForecast | None,
+    is_rebuilt: bool,
 ) -> PlannedService:
     action = ACTIONS.get(effect, "change")
     old, new = before.service_named(name), after.service_named(name)
     tasks = () if forecast is None or action == "remove" else _tasks(forecast)
+    sources = (SOURCES,) if is_rebuilt else ()
     if old is None or new is None:
-        return PlannedService(name=name, action=action, tasks=tasks)
-    replaced = _replaced(before, old, new)
-    changes = changes_of(old.spec, new.spec, project_paths(before, after))
+        return PlannedService(name=name, action=action, changes=sources, tasks=tasks)
+    replaced = _replaced(before, old, new, is_rebuilt)
+    changes = sources + changes_of(old.spec, new.spec, project_paths(before, after))
     return PlannedService(
         name=name,
         action=action,
@@ -117,9 +129,10 @@ def _service(
     )
 
 
-def _replaced(before: View, old: Service, new: Service) -> int:
+def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int:
     """Return how many live tasks have an older revision and would be replaced."""
-    if new.revision == old.revision or is_reload(old.spec.task, new.spec.task):
+    is_kept = new.revision == old.revision or is_reload(old.spec.task, new.spec.task)
+    if is_kept and not is_rebuilt:
         return 0
     live = sum(task.is_live for task in before.tasks_of(old.id))
     return live if new.spec.mode.is_global else min(live, new.spec.replicas)

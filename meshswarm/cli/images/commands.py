@@ -6,15 +6,15 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
+from meshswarm.actions.events import warning
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.images.rows import images, removal
+from meshswarm.cli.images.rows import images, overruled, removal
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.client import Client
-from meshswarm.errors import Invalid
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import Table, View
 
@@ -46,7 +46,7 @@ def push(
     ] = None,
     stack: Annotated[
         str | None,
-        typer.Option(help="The stack that the image is for, if you are limited to several stacks."),
+        typer.Option(help="Let the name mean this image only in this stack, instead of in all."),
     ] = None,
     detach: Annotated[
         bool, typer.Option("--detach", "-d", help="Return once two nodes have the image.")
@@ -66,10 +66,8 @@ def push(
         use_docker_context()
 
     async def work(client: Client) -> None:
-        view = await client.read(Table.NODES, Table.MEMBERS)
+        view = await client.read(Table.NODES, Table.MEMBERS, Table.IMAGES)
         scope = scope_of(client, view, stack or "")
-        if stack and not scope:
-            raise Invalid("your images are for all stacks", hint="leave out --stack")
         wanted = [view.find_node(one).id for one in nodes or ()]
         send = partial(push_image, client)
         if source is not None:
@@ -78,6 +76,13 @@ def push(
             pushed = await send(
                 name, stack=scope, nodes=wanted, wait_for_all=not detach, tell=say_notice
             )
+            if not scope and (stacks := overruled(view, name, pushed.digest)):
+                say_notice(
+                    warning(
+                        f"at the next deploy, this {name} also takes the place of the one that was "
+                        f"built for {', '.join(stacks)}; `--stack` pushes for one stack"
+                    )
+                )
             print(pushed.digest, flush=True)
 
     ask(options_of(ctx), work)
@@ -110,7 +115,8 @@ def rm(
         list[str], typer.Argument(metavar="IMAGE...", help="Names, or beginnings of digests.")
     ],
     stack: Annotated[
-        str | None, typer.Option(help="Remove the name that was pushed for this stack alone.")
+        str | None,
+        typer.Option(help="Remove the name that was built or pushed for this stack alone."),
     ] = None,
     force: Annotated[
         bool,
@@ -130,7 +136,7 @@ def rm(
 
     async def work(client: Client) -> None:
         view = await client.read(Table.IMAGES, Table.MEMBERS)
-        scope = scope_of(client, view, stack or "") or stack or ""
+        scope = scope_of(client, view, stack or "")
         for command in dict.fromkeys(removal(view, name, scope) for name in names):
             for name, effect in (await client.propose(evolve(command, force=force))).effects:
                 print(f"{name} {effect}")

@@ -7,7 +7,7 @@ from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.wording import age
 from meshswarm.model.image import Image, ImageName, familiar, short
 from meshswarm.model.image_messages import megabytes
-from meshswarm.store.lookups.images import pinned_digests, users_of
+from meshswarm.store.lookups.images import naming_of, pinned_digests, users_of
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.topics.images import RemoveImage
 from meshswarm.store.view import View
@@ -67,15 +67,25 @@ def image_row(view: View, image: Image, name: ImageName, *, is_pinned: bool) -> 
     }
 
 
+def overruled(view: View, name: str, digest: str) -> list[str]:
+    """Return the stacks whose own image under a name gives way to a push of `digest` for all."""
+    others = (image for image in view.images.values() if image.digest != digest)
+    names = (one for image in others for one in image.names if one.stack)
+    return sorted(one.stack for one in names if one == naming_of(view, name, one.stack))
+
+
 def removal(view: View, text: str, stack: str) -> RemoveImage:
     """Return the command that removes a name, or the image whose digest begins with `text`."""
     names = [one for image in view.images.values() for one in image.names if one.is_current]
     stacks = sorted(one.stack for one in names if one.name == familiar(text))
     if stack in stacks:
         return RemoveImage(name=text, stack=stack)
+    if len(stacks) == 1 and not stack:
+        return RemoveImage(name=text, stack=stacks[0])
     if stacks:
+        owners = ", ".join(f"stack {one}" if one else "all stacks" for one in stacks)
         raise NotFound(
-            f"image {text} was pushed for {f'stack {stacks[0]}' if stacks[0] else 'all stacks'}",
+            f"image {text} was pushed for {owners}",
             hint=None if stack else f"meshswarm image rm {text} --stack {stacks[0]}",
         )
     digits = text.removeprefix("sha256:")

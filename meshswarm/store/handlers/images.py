@@ -107,7 +107,12 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
     if before is not None and before is not row:
         transaction.put_row(Table.IMAGES, before.digest, _without(before, name, stack))
     source_id = command.source_id if DIGEST.fullmatch(command.source_id) else ""
-    names.append(ImageName(name=name, stack=stack, source_id=source_id, pushed_at=view.index))
+    sources = command.sources if DIGEST.fullmatch(command.sources) else ""
+    names.append(
+        ImageName(
+            name=name, stack=stack, source_id=source_id, pushed_at=view.index, sources=sources
+        )
+    )
     transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=tuple(names)))
     return ((name, "created" if before is None else "unchanged" if before is row else "updated"),)
 

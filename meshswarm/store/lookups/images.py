@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from meshswarm.model.image import Image, familiar
+from meshswarm.model.image import Image, ImageName, familiar
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount
@@ -24,6 +24,14 @@ def image_named(view: View, name: str, stack: str | None) -> Image | None:
         if one.is_current and one.name == wanted and one.stack in ("", stack)
     ]
     return view.images[max(pushes)[1]] if pushes else None
+
+
+def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
+    """Return the push through which a name means its image for this stack."""
+    image, wanted = image_named(view, name, stack), familiar(name)
+    names = (one for one in (image.names if image else ()) if one.is_current)
+    fitting = (one for one in names if one.name == wanted and one.stack in ("", stack))
+    return max(fitting, key=lambda one: one.pushed_at, default=None)
 
 
 def users_of(view: View, digest: str) -> list[str]:

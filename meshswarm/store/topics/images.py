@@ -22,6 +22,7 @@ class NameImage:
     name: str
     stack: str = ""
     source_id: str = ""
+    sources: str = ""
 
 
 @frozen(kw_only=True)

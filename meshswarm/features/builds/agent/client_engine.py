@@ -4,7 +4,7 @@ import hashlib
 import json
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -66,6 +66,12 @@ class ClientEngine:
         """Return the id of an image."""
         with self._translated():
             return str(self.api.inspect_image(name)["Id"])
+
+    def holder_of(self, name: str) -> str:
+        """Return the id of the image with this name; empty if there is no such image."""
+        with self._translated(), suppress(errors.NotFound):
+            return str(self.api.inspect_image(name)["Id"])
+        return ""
 
     def tag(self, image_id: str, name: str) -> None:
         """Give an image a name."""

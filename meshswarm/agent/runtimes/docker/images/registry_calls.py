@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 import requests
+from attrs import evolve
 from docker import APIClient, errors
 from docker.utils import version_lt
 
@@ -45,7 +46,14 @@ class RegistryCalls(EngineConnection):
                     if not error.is_client_error():
                         raise
                 else:
-                    found[image] = copy_of(image, described, client.api_version)
+                    copy = copy_of(image, described, client.api_version)
+                    found[image] = evolve(copy, id=described["Id"])
+            is_any_local = not all(copy.is_pulled for copy in found.values())
+            running = client.containers() if is_any_local else []
+        for image, copy in found.items():
+            if not copy.is_pulled:
+                ids = tuple(one["Id"][:12] for one in running if one.get("ImageID") == copy.id)
+                found[image] = evolve(copy, containers=ids)
         return found
 
     def digest(self, image: str, of_cluster: Login) -> RegistryAnswer:
