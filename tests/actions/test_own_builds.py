@@ -9,6 +9,7 @@ import pytest
 from meshswarm.actions.builds import builders, deploying, sources
 from meshswarm.actions.builds.dockerfile import copied_by
 from meshswarm.actions.images import engine_check, push
+from meshswarm.actions.stacks import prefetch
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.cli.main import main
 from meshswarm.formats import codec
@@ -104,6 +105,7 @@ def cluster(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(push, "LocalImage", Local)
     monkeypatch.setattr(push, "Delivery", lambda *_: delivery)
     monkeypatch.setattr(push, "chain_of", lambda *_: ({}, []))
+    monkeypatch.setattr(prefetch, "searches_for", lambda *_: [])
     monkeypatch.setattr(engine_check, "own_copies", lambda _: made.own)
     return made
 

@@ -87,6 +87,9 @@ class FakeClient:
         assert method == STATUS, f"the fake does not answer {method}"
         return Reply(None, (codec.encode(self.autoscaled),))
 
+    async def reach(self, node_id: NodeId) -> object:
+        raise Unavailable(f"no session with {node_id}")
+
     async def managers(self) -> tuple[KnownManager, ...]:
         return self.known
 
