@@ -65,6 +65,8 @@ class Loaded:
     """The mounts of the project's folders."""
     directory: str = ""
     """The absolute path of the project's folder."""
+    rollback_on_failure: bool = False
+    """Whether the file asks for a rollback of the whole stack if its deploy fails."""
 
 
 def load(
@@ -189,6 +191,7 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         spec = with_files(spec, root, packer)
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
         files += tuple(content for one in taken for content in one.contents)
+    own = root.get("x-meshswarm")
     silent = frozenset(
         f"{name}_{key}"
         for key, section in root.get("services", {}).items()
@@ -206,4 +209,5 @@ def _made(cursor: Cursor, name: str, read: Read, look: Look | None) -> Loaded | 
         writable=writable,
         folders=folders,
         directory=cursor.session.directory,
+        rollback_on_failure=own is not None and own.get("rollback_on_failure", False),
     )

@@ -2,8 +2,8 @@
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
 of a pass: `owners` and `volumes` (which only record), `nodes` and `jobs`; then for each service
-`services` (with `rollouts`), `scheduling` and `services.reaper`; finally an explanation for each
-waiting task.
+`services` (with `rollouts`), `scheduling` and `services.reaper`; then an explanation for each
+waiting task; finally the outcomes of `stack_revisions`.
 
 *Invariants:*
 

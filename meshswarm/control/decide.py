@@ -18,6 +18,7 @@ from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
+from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
@@ -121,6 +122,7 @@ def _decided(
     # The nodes' free resources are final only now.
     waiting = _services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
+    settle_revisions(state)
     return Decision(
         commands=tuple(state.commands),
         cause=_cause(view, state),

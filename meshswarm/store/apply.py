@@ -41,6 +41,7 @@ def apply(view: View, *, index: Index, term: Term, data: bytes) -> Applied:
     except Undecodable as error:
         return _applied(Transaction(view, index, term, 0), Outcome.refused(index, error))
     transaction = Transaction(view, index, term, entry.at_ms)
+    transaction.by = entry.by
     try:
         if entry.request is None:
             outcome = _run(transaction, decode_command(entry.command))

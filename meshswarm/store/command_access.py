@@ -26,6 +26,7 @@ from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.owners import NETWORK, VOLUME, Owners, uses_of
+from meshswarm.store.lookups.stack_revisions import last_succeeded, restored_spec, revisions_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import images as image_commands
@@ -33,6 +34,7 @@ from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)
@@ -60,6 +62,7 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         _check_touched(touched_by(one, view), client, access, owners)
         if access.stacks and isinstance(one, commands.PutStack):
             guard.check_fields(one.spec, f"stack {one.spec.name}")
+            guard.check_fields(one.note, f"stack {one.spec.name}")
         for spec in _new_specs(one, view):
             _check_entry_ports(spec, client, access, view)
             used = [use for use in _used_by(spec, owners) if not guard.keeps(use.kind, use.name)]
@@ -115,9 +118,10 @@ def _check_hosts(spec: ServiceSpec, client: str, access: Access, owners: Owners)
 def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
     """Yield the specs that services and jobs would have after the command."""
     match command:
-        case commands.PutStack(spec=stack):
-            yield from stack.services
-            yield from (job.service for job in stack.jobs)
+        case commands.PutStack() | RollBackStack():
+            for stack in _new_stacks(command, view):
+                yield from stack.services
+                yield from (job.service for job in stack.jobs)
         case commands.PutService(spec=spec):
             yield spec
         case docker_commands.PostService():
@@ -127,6 +131,18 @@ def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
             number = number or (rollout.stable_revision if rollout else 0)
             if revision := view.revisions[key].get(number):
                 yield evolve(view.services[key].spec, task=revision.task)
+
+
+def _new_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterator[StackSpec]:
+    """Yield the stack after the command, and after the rollback that its failure would cause."""
+    if isinstance(command, RollBackStack):
+        rows = [row for row in revisions_of(view, command.name) if row.number == command.to]
+        yield from (restored_spec(view, row) for row in rows)
+        return
+    yield command.spec
+    goes_back = command.note is not None and command.note.rollback_on_failure
+    if goes_back and (fallback := last_succeeded(revisions_of(view, command.spec.name))):
+        yield restored_spec(view, fallback)
 
 
 def _posted_specs(command: docker_commands.PostService, view: View) -> Iterator[ServiceSpec]:
@@ -174,8 +190,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
     before and is repeated.
     """
     match command:
-        case commands.PutStack(spec=stack):
-            yield from _of_stack(stack, view)
+        case commands.PutStack() | RollBackStack():
+            yield from _of_stacks(command, view)
         case commands.RemoveStack(name=name):
             yield Touched("stack", name, name)
         case commands.PutService(spec=spec) | docker_commands.PostService(spec=spec):
@@ -264,6 +280,13 @@ def _of_transfer(
             yield Touched("service", task.service_name, task.stack)
     elif (row := view.volume_transfers.get(command.id)) is not None:
         yield from _of_volumes(row.source, row.names, view)
+
+
+def _of_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterator[Touched]:
+    if isinstance(command, RollBackStack):
+        yield Touched("stack", command.name, command.name)
+    for stack in _new_stacks(command, view):
+        yield from _of_stack(stack, view)
 
 
 def _of_stack(spec: StackSpec, view: View) -> Iterator[Touched]:

@@ -36,6 +36,7 @@ from meshswarm.store.handlers import (
     restored,
     rollouts,
     runs,
+    stack_revisions,
     volumes,
 )
 from meshswarm.store.handlers import services as users
@@ -55,6 +56,7 @@ from meshswarm.store.topics import nodes as node_commands
 from meshswarm.store.topics import owners as owner_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
+from meshswarm.store.topics import stack_revisions as revision_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.transaction import Transaction
@@ -96,7 +98,10 @@ forget_tasks = placements.each_task_once(placements.forget_tasks)
 
 REGISTRY: Mapping[type, Row] = {
     # Users
-    commands.PutStack: Row(users.put_stack, say.put_stack, needs=DEPLOY),
+    commands.PutStack: Row(stack_revisions.put_stack, say.put_stack, needs=DEPLOY),
+    revision_commands.RollBackStack: Row(
+        stack_revisions.roll_back_stack, "roll back stack {name} to revision {to}", needs=DEPLOY
+    ),
     commands.RemoveStack: Row(users.remove_stack, "remove stack {name}", needs=DEPLOY),
     commands.PutService: Row(users.put_service, say.put_service, needs=DEPLOY),
     commands.ScaleService: Row(
@@ -274,6 +279,13 @@ REGISTRY: Mapping[type, Row] = {
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
     commands.SetRollout: Row(rollouts.set_rollout, say.set_rollout),
     commands.RevertService: Row(rollouts.revert_service, "roll back service {service_id}{message}"),
+    revision_commands.SettleRevision: Row(
+        stack_revisions.settle_revision,
+        lambda c, _: f"the revision of stack {c.name} ends: {c.outcome.value}",
+    ),
+    revision_commands.RevertStack: Row(
+        stack_revisions.revert_stack, lambda c, _: f"roll back stack {c.name}: {c.reason}"
+    ),
     job_commands.SetRun: Row(runs.set_run, say.set_run),
     job_commands.PlanFire: Row(jobs.plan_fire, "job {job_id} fires at {next_fire_ms}"),
     job_commands.DecideFire: Row(

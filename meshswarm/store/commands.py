@@ -23,6 +23,7 @@ from meshswarm.model.resources import DeviceGrant
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import DesiredState, Reason, TaskStatus
 from meshswarm.store.command_lists import Makers, register_sequence, write_commands
 from meshswarm.store.topics.all_topics import TopicCommand
@@ -46,6 +47,13 @@ class PutStack:
     """Create, update and remove services so that the stack has exactly these."""
 
     spec: StackSpec
+    note: RevisionNote | None = None
+    """With a note, the stack gets a revision."""
+    builds_on: int | None = None
+    """If given, the number that the stack's latest revision must have; 0 for none."""
+    file_versions: Mapping[str, Version] = Factory(dict)
+    """The versions that configs and secrets must have, by `KIND/NAME`. So a deploy never runs with
+    the contents that another one has stored at the same time."""
 
 
 @frozen(kw_only=True)

@@ -32,6 +32,7 @@ from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -79,6 +80,7 @@ class Delta:
     scalings: tuple[Scaling, ...] = ()
     node_pools: tuple[NodePool, ...] = ()
     owners: tuple[Owner, ...] = ()
+    stack_revisions: tuple[StackRevision, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

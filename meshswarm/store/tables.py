@@ -26,6 +26,7 @@ from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -67,6 +68,7 @@ class Table(Enum):
     SCALINGS = "scalings"
     NODE_POOLS = "node_pools"
     OWNERS = "owners"
+    STACK_REVISIONS = "stack_revisions"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -93,6 +95,7 @@ PlainRow = (
     | Scaling
     | NodePool
     | Owner
+    | StackRevision
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -144,5 +147,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.SCALINGS: PlainTable(Scaling, attrgetter("service_id")),
     Table.NODE_POOLS: PlainTable(NodePool, attrgetter("name")),
     Table.OWNERS: PlainTable(Owner, attrgetter("key")),
+    Table.STACK_REVISIONS: PlainTable(StackRevision, attrgetter("key")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

@@ -12,12 +12,13 @@ from immutables import Map
 from meshswarm.formats.making import maker
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.config import Config
-from meshswarm.model.file import KeptFile, Secret, SecretsKey, pin_key
+from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.store.indexes import (
     counted,
@@ -30,6 +31,7 @@ from meshswarm.store.indexes import (
     without_one,
 )
 from meshswarm.store.outcome import ClientSession
+from meshswarm.store.pins import Pinning, repinned
 from meshswarm.store.view import Key, PlainRow, Table, View, revision_key
 
 _names = [attribute.name for attribute in attrs.fields(View)]
@@ -55,6 +57,8 @@ class Transaction:
     ) -> None:
         clock_ms = max(clock_ms, view.clock_ms)
         self.view: View = _moved(index, term, clock_ms, *_rest_of(view))
+        self.by = ""
+        """The name of whoever proposed the entry, as its manager has authenticated it."""
         self._replaying = replaying
         self._undo: dict[str, object] = {}
         self._touched: list[Key] = []
@@ -153,10 +157,9 @@ class Transaction:
         """Write a revision."""
         owner = revision.service_id
         numbered = self.view.revisions.get(owner, Map())
-        self._unpin(numbered.get(revision.number))
+        self._repin(numbered.get(revision.number), revision)
         numbered = numbered.set(revision.number, revision)
         self._set(revisions=self.view.revisions.set(owner, numbered))
-        self._pin(revision)
         self._touched.append(_revision_key(owner, revision.number))
 
     def drop_revision(self, service_id: ServiceId, number: int) -> None:
@@ -173,33 +176,14 @@ class Transaction:
             else revisions.delete(service_id),
         )
         self._touched.append(_revision_key(service_id, number))
-        for key in self._unpin(dropped):
-            if not self._replaying:
-                self.drop_kept_file(key)
+        self._repin(dropped, None)
 
-    def _pin(self, revision: Revision) -> None:
-        """Note which contents of configs and secrets the revision uses."""
-        key = revision_key(revision.service_id, revision.number)
-        for use in revision.task.files:
-            name, pins = pin_key(use.kind, use.source), self.view.pins
-            self._set(pins=pins.set(name, with_one(pins.get(name, Map()), use.version, key)))
-
-    def _unpin(self, revision: Revision | None) -> list[str]:
-        """Forget which contents the revision uses. Returns the keys of contents that are no longer
-        used."""
-        if revision is None or not revision.task.files:
-            return []
-        key = revision_key(revision.service_id, revision.number)
-        freed: list[str] = []
-        for use in revision.task.files:
-            name, pins = pin_key(use.kind, use.source), self.view.pins
-            if key not in pins.get(name, Map()).get(use.version, Map()):
-                continue  # the revision uses it twice
-            versions = without_one(pins[name], use.version, key)
-            self._set(pins=pins.set(name, versions) if versions else pins.delete(name))
-            if use.version not in versions:
-                freed.append(f"{name}/{use.version}")
-        return freed
+    def _repin(self, before: Pinning | None, after: Pinning | None) -> None:
+        """Note which contents a revision uses, and delete the kept ones that nothing uses now."""
+        pins, freed = repinned(self.view.pins, before, after)
+        self._set(pins=pins)
+        for key in () if self._replaying else freed:
+            self.drop_kept_file(key)
 
     def prune_revisions(self, service_id: ServiceId, *, keep: int) -> None:
         """Delete the service's revisions that no task runs.
@@ -223,11 +207,14 @@ class Transaction:
         self._touched.append((Table.STACKS, stack.name))
 
     def drop_stack(self, name: str) -> None:
-        """Delete a stack's row, if it is there."""
+        """Delete a stack's row, if it is there, and its revisions."""
         if name not in self.view.stacks:
             return
         self._set(stacks=self.view.stacks.delete(name))
         self._touched.append((Table.STACKS, name))
+        rows = () if self._replaying else self.view.stack_revisions.values()
+        for key in sorted(row.key for row in rows if row.spec.name == name):
+            self.drop_row(Table.STACK_REVISIONS, key)
 
     def put_configs(self, rows: Mapping[str, Config]) -> None:
         """Write configs by name. They already have their versions."""
@@ -336,6 +323,8 @@ class Transaction:
     def put_row(self, table: Table, key: str, row: PlainRow) -> None:
         """Write a row of a table without indexes."""
         row = evolve(row, version=self._version(row.version))
+        if isinstance(row, StackRevision):
+            self._repin(self.view.stack_revisions.get(key), row)
         self._set_one(table.value, getattr(self.view, table.value).set(key, row))
         self._touched.append((table, key))
 
@@ -343,6 +332,8 @@ class Transaction:
         """Delete a row of a table without indexes, if it exists."""
         rows = getattr(self.view, table.value)
         if key in rows:
+            if table is Table.STACK_REVISIONS:
+                self._repin(rows[key], None)
             self._set_one(table.value, rows.delete(key))
             self._touched.append((table, key))
 

@@ -65,6 +65,9 @@ WITH_PREFETCH = (0, 4)
 WITH_FOLDERS = (0, 4)
 """The first release that mounts large files of a project, and parts of its folders."""
 
+WITH_STACK_REVISIONS = (0, 4)
+"""The first release in which stacks have revisions."""
+
 
 @cache
 def news_since(release: Version) -> News:

@@ -32,6 +32,7 @@ from meshswarm.model.registry import RegistryLogin
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
@@ -115,6 +116,8 @@ class View:
     node_pools: Map[str, NodePool] = Map()
     owners: Map[str, Owner] = Map()
     """By `KIND/NAME`."""
+    stack_revisions: Map[str, StackRevision] = Map()
+    """By `STACK/NUMBER`."""
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()
@@ -133,7 +136,7 @@ class View:
     leaving: Map[ServiceId, IdSet[TaskId]] = Map()
     """The live tasks that are marked for replacement on other nodes, by service."""
     pins: Map[str, Map[Version, IdSet[str]]] = Map()
-    """The keys of the revisions that use a content, by `KIND/NAME` and version."""
+    """The revisions of services and stacks that use a content, by `KIND/NAME` and version."""
     addresses: Map[str, Map[str, TaskId]] = Map()
     """The task that holds each address, by the name of the network."""
 
@@ -280,7 +283,7 @@ class ViewBuilder:
         self._by_revision: dict[ServiceId, dict[int, int]] = {}
         self._pins: dict[str, dict[Version, dict[str, None]]] = {}
 
-    def put(self, row: Row) -> None:  # noqa: C901, PLR0912 -- a table
+    def put(self, row: Row) -> None:  # noqa: C901, PLR0912, PLR0915 -- a table
         """Add a row with a new key."""
         match row:
             case Task():
@@ -318,6 +321,9 @@ class ViewBuilder:
             case Job():
                 self._jobs[row.id] = row
                 self._job_ids[row.spec.name] = row.id
+            case StackRevision():
+                self._plain[Table.STACK_REVISIONS][row.key] = row
+                self._pin(row.pin, (file.use for file in row.files))
             case _:
                 table = _PLAIN_TABLE_OF[type(row)]
                 self._plain[table][PLAIN_TABLES[table].key_of(row)] = row
@@ -338,9 +344,12 @@ class ViewBuilder:
 
     def _put_revision(self, row: Revision) -> None:
         self._revisions.setdefault(row.service_id, {})[row.number] = row
-        for use in row.task.files:
+        self._pin(revision_key(row.service_id, row.number), row.task.files)
+
+    def _pin(self, key: str, uses: Iterable[FileUse]) -> None:
+        for use in uses:
             pinned = self._pins.setdefault(pin_key(use.kind, use.source), {})
-            pinned.setdefault(use.version, {})[revision_key(row.service_id, row.number)] = None
+            pinned.setdefault(use.version, {})[key] = None
 
     def view(self) -> View:
         """Return the view of all rows. The builder cannot be used again."""

@@ -222,7 +222,7 @@ def test_a_prompt_hangs_no_longer_than_a_second(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize(
     ("typed", "hint"),
     [
-        ("rollback", "meshswarm service rollback"),
+        ("rollback", "meshswarm stack rollback; meshswarm service rollback"),
         ("inspect", "meshswarm service inspect SERVICE; meshswarm node inspect NODE"),
         ("stats", "meshswarm top"),
         ("system prune", "meshswarm prune"),

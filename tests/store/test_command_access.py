@@ -30,6 +30,7 @@ from meshswarm.store.topics.docker_objects import (
 )
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
@@ -88,6 +89,7 @@ def about(name: str) -> list[Simple]:
     return [
         PutStack(spec=stack(name)),
         commands.RemoveStack(name=name),
+        RollBackStack(name=name, to=1),
         PutService(spec=service_spec(f"{name}_new", stack=name)),
         PutService(spec=service_spec(f"{name}_alone")),
         commands.ScaleService(service_id=service_id, replicas=2),

@@ -7,6 +7,7 @@ from attrs import frozen
 
 from meshswarm.actions.checks.overlay_status import Transport
 from meshswarm.actions.stacks.changes import Change
+from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli.clients import commands as clients
@@ -24,6 +25,7 @@ from meshswarm.cli.networks import rows as network_rows
 from meshswarm.cli.registries.rows import login_row
 from meshswarm.cli.services import why
 from meshswarm.cli.simulate import output as simulate_output
+from meshswarm.cli.stacks.revisions import revision_row
 from meshswarm.cli.tasks import task_list, top_rows
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.volume_transfers import commands as volume_move
@@ -51,6 +53,7 @@ from tools.references import (
     network_keys,
     pool_keys,
     registry_keys,
+    stack_keys,
     transfer_keys,
     volume_backup_keys,
 )
@@ -325,6 +328,8 @@ SECTIONS = (
     ),
     *(Section(*one) for one in autoscale_keys.SECTIONS),
     *(Section(*one) for one in disk_keys.SECTIONS),
+    Section("Revisions of a stack", "`stack history`", keys_of(revision_row), stack_keys.REVISION),
+    Section("Differences", "`stack diff`", fields_of(Difference), stack_keys.DIFFERENCE),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
     Section("Images", "`image ls`", keys_of(image_row), image_keys.IMAGE),

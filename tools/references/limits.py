@@ -50,6 +50,7 @@ from meshswarm.store.handlers import (
     placements,
     pools,
     registries,
+    stack_revisions,
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
@@ -195,6 +196,17 @@ LIMITS = {
             _number(revisions.KEPT_REVISIONS),
             "The oldest is forgotten; a rollback to it is no longer possible",
         ),
+        Limit(
+            "Revisions of a stack",
+            _number(stack_revisions.KEPT_REVISIONS),
+            "The oldest is forgotten, except for the last one that succeeded",
+        ),
+        Limit(
+            "Size of a stack's revisions",
+            _size(stack_revisions.KEPT_BYTES),
+            "The oldest are forgotten, except for the latest and the last one that succeeded",
+        ),
+        Limit("Characters of a revision's message", _number(stack_revisions.MAX_MESSAGE), REFUSED),
         Limit("Ended tasks of a slot", _number(HISTORY), "The oldest is forgotten, with its log"),
         Limit("Events of a node", _number(node.MAX_EVENTS), "The oldest is forgotten"),
     ),

@@ -26,6 +26,7 @@ TABLES = (
     Table.NETWORKS,
     Table.HTTP_ENTRIES,
     Table.OWNERS,
+    Table.STACKS,
 )
 """The tables that the checks always need."""
 

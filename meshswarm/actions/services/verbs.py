@@ -10,10 +10,11 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
-from meshswarm.actions.events import Recorder, Result, Tell, ignore, note
+from meshswarm.actions.events import Recorder, Result, Tell, ignore, note, warning
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
+from meshswarm.actions.stacks.rollback import secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client
@@ -29,7 +30,8 @@ from meshswarm.store.commands import (
     RollBackService,
     ScaleService,
 )
-from meshswarm.store.view import View
+from meshswarm.store.lookups.stack_revisions import replaced_secrets
+from meshswarm.store.view import Table, View
 
 Edit = Callable[[ServiceSpec], ServiceSpec]
 
@@ -114,16 +116,33 @@ async def rollback(
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
-    """Return the service to a revision, by default to the one before its last rollout."""
+    """Return the service to a revision, by default to the one before its last rollout.
 
-    def make(view: View) -> Command:
-        found = view.find_service(name)
-        last, number = view.rollouts.get(found.id), to
-        if number is None and last is not None and not last.phase.goes_back:
-            number = last.stable_revision if last.stable_revision != found.revision else None
-        return RollBackService(service_id=found.id, revision=number)
+    Warn if that brings back a replaced secret.
+    """
+    record = Recorder(tell)
+    if secrets := await secrets_of_rollback(client, name, to):
+        record(warning(secrets_in_words(secrets)))
+    await change(client, partial(_going_back, name, to), wait_s=wait_s, tell=record)
+    return record.result
 
-    return await change(client, make, wait_s=wait_s, tell=tell)
+
+async def secrets_of_rollback(client: Client, name: str, to: int | None) -> tuple[str, ...]:
+    """Return the replaced secrets that a rollback of the service would bring back."""
+    tables = (Table.SERVICES, Table.JOBS, Table.REVISIONS, Table.ROLLOUTS)
+    view = await client.read(*tables, Table.SECRETS, Table.KEPT_FILES)
+    service = view.find_service(name)
+    target = view.revisions[service.id].get(_going_back(name, to, view).revision or 0)
+    uses = target.task.files if target is not None else ()
+    return tuple(replaced_secrets(view, uses, service.spec.task.files))
+
+
+def _going_back(name: str, to: int | None, view: View) -> RollBackService:
+    found = view.find_service(name)
+    last, number = view.rollouts.get(found.id), to
+    if number is None and last is not None and not last.phase.goes_back:
+        number = last.stable_revision if last.stable_revision != found.revision else None
+    return RollBackService(service_id=found.id, revision=number)
 
 
 async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:

@@ -9,24 +9,31 @@ from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict
+from meshswarm.ids import Version
 from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, Secret
+from meshswarm.model.file import FileKind, Secret, pin_key
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
 from meshswarm.store.view import View
 
 
-async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> None:
-    """Store the contents. Services get them with the stack.
+async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict[str, Version]:
+    """Store the contents, and return their versions by `KIND/NAME`. Services get them with the
+    stack.
 
     :raises Conflict: if a config or secret with this name exists and does not belong to the stack.
     """
+    versions: dict[str, Version] = {}
     for file in loaded.files:
         present = await row_of(client, file.kind, file.name)
         labels = _labels(loaded.spec.name, file, present)
         version = 0 if present is None else present.version
-        await client.propose(await put(client, file.kind, file.name, file.data, labels, version))
+        command = await put(client, file.kind, file.name, file.data, labels, version)
+        outcome = await client.propose(command)
+        is_same = outcome.effects == ((file.name, "unchanged"),)
+        versions[pin_key(file.kind, file.name)] = Version(version if is_same else outcome.index)
     if loaded.taken:
         tell(info(f"sent files of the project: {in_words(loaded.taken)}"))
+    return versions
 
 
 def trial_commands(view: View, loaded: Loaded) -> list[Command]:

@@ -25,6 +25,7 @@ from meshswarm.actions.events import (
     note,
 )
 from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
+from meshswarm.actions.stacks import revisions
 from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes
 from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
@@ -41,7 +42,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.image import ProjectPath
 from meshswarm.model.stack import StackSpec
-from meshswarm.store.commands import PutStack
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.view import Table, View
 
 
@@ -55,6 +56,8 @@ class Submitted:
     """The services whose file leaves the number of replicas as it is."""
     folders: Mapping[str, ProjectPath] = Factory(dict)
     """The folders of the project whose volumes no task had used, by these volumes."""
+    guarded: StackRevision | None = None
+    """The new revision, if the cluster rolls the stack back when it fails."""
 
 
 async def deploy(
@@ -73,6 +76,7 @@ async def deploy(
     record = DeployRecorder(loaded, tell)
     if choices.project is not None and not choices.replace:
         await check_project(client, loaded.spec, choices.project)
+    choices = await revisions.with_base(client, loaded.spec.name, choices)
     built = await with_images(client, loaded, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
@@ -111,17 +115,19 @@ async def submit(
     await prefetch_images(client, before, spec, fetch_s, tell)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
-    await put_files(client, loaded, tell)
+    put = await revisions.put_command(before, loaded, spec, choices, tell)
+    put = revisions.with_files(put, await put_files(client, loaded, tell))
     for command in bindings:
         await client.propose(command)
     tell(Proposing())
-    effects = (await client.propose(PutStack(spec=spec))).effects
+    effects = (await client.propose(put)).effects
     with change_accepted():
         tell_of_digests(before, spec.services, tell)
         for line in replica_changes(before, spec):
             tell(info(line))
         warn_of_volumes(before, spec.services, tell)
         tell(Accepted(effects))
+        guarded = await revisions.guarded_revision(client, put, tell)
         after = await client.read(*APPLIED_TABLES)
         if choices.project is not None:
             note_project(after, spec.name, choices.project)
@@ -133,6 +139,7 @@ async def submit(
         effects=effects,
         without_replicas=loaded.without_replicas,
         folders=new_volumes(before, loaded, spec),
+        guarded=guarded,
     )
 
 
@@ -163,7 +170,8 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
     if any(service.task.ports for service in spec.services):
         known = warn_of_ports(await client.read(Table.SERVICES), spec.services, tell=tell)
     try:
-        await wait(client, goal, wait_s, tell)
+        async with revisions.following_rollback(client, stack.guarded, wait_s, tell):
+            await wait(client, goal, wait_s, tell)
     except MeshswarmError:
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause

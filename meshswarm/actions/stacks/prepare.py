@@ -46,6 +46,12 @@ class Choices:
     """The node that builds; None for this host."""
     with_logins: bool = False
     """Whether this host's logins for the stack's registries are stored in the cluster."""
+    message: str = ""
+    """The message of the stack's new revision."""
+    rollback_on_failure: bool | None = None
+    """Whether a failure returns the stack to its last good revision; None as the file says."""
+    builds_on: int | None = None
+    """The revision that the stack must still have; None for the one at the start of the deploy."""
 
 
 USUAL = Choices()

@@ -104,7 +104,15 @@ def ls(
     async def make(_: Client, view: View) -> Listing:
         return images(view, now_ms())
 
-    tables = (Table.IMAGES, Table.NODES, Table.SERVICES, Table.REVISIONS, Table.JOBS, Table.RUNS)
+    tables = (
+        Table.IMAGES,
+        Table.NODES,
+        Table.SERVICES,
+        Table.REVISIONS,
+        Table.JOBS,
+        Table.RUNS,
+        Table.STACK_REVISIONS,
+    )
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
 
 

@@ -1,4 +1,4 @@
-"""`meshswarm stack`: list and remove stacks, and show their tasks and logs."""
+"""`meshswarm stack`: list, roll back and remove stacks, and show their tasks and logs."""
 
 from functools import partial
 
@@ -15,6 +15,7 @@ from meshswarm.cli.logs.options import (
     request_of,
 )
 from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.stacks import revisions
 from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Stack, Stacks
@@ -29,7 +30,7 @@ from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(
-    no_args_is_help=True, help="List and remove stacks, and show their tasks and logs."
+    no_args_is_help=True, help="List, roll back and remove stacks; show their tasks and logs."
 )
 
 
@@ -107,6 +108,10 @@ def logs(
         await print_logs(client, options, request)
 
     ask(options, run)
+
+
+for command in (revisions.history, revisions.diff, revisions.rollback):
+    app.command(command.__name__)(command)
 
 
 @app.command("rm")

@@ -16,6 +16,7 @@ from meshswarm.cli.registries.options import ResolveImage, WithRegistryAuth
 from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.stacks.ending import refusals_reported, reported
 from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
+from meshswarm.cli.stacks.revision_options import Message, RollbackOnFailure
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
@@ -66,6 +67,8 @@ def deploy(
     timeout: Timeout = WAIT_S,
     dry_run: DryRun = False,
     output: Output = None,
+    message: Message = "",
+    rollback_on_failure: RollbackOnFailure = None,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
 
@@ -88,6 +91,8 @@ def deploy(
         rebuild=rebuild,
         build_on=build_on,
         with_logins=with_logins,
+        message=message,
+        rollback_on_failure=rollback_on_failure,
     )
     if dry_run:
         _show_changes(options, loaded, choices)

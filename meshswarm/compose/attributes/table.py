@@ -72,6 +72,12 @@ _TOP: _Rows = (
     _yes("jobs", names_of("job"), "Jobs by name: they run to their end, by hand or on a schedule"),
     _yes("jobs.*", section, "A job: the attributes of a service, and its triggers"),
     *_refused("models", "models are not run here; run one as a service"),
+    _yes("x-meshswarm", section, "Settings of the stack that Compose does not have"),
+    _yes(
+        "x-meshswarm.rollback_on_failure",
+        value_types.flag,
+        "Whether a failed deploy returns the whole stack to its last good revision (false)",
+    ),
 )
 
 _SERVICE: _Rows = (

@@ -12,6 +12,7 @@ from meshswarm.model import autoscale, file, job, network, placement, probe, res
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.volume import Mount
 from meshswarm.model.volume_backup import BackupSpec
 
@@ -35,6 +36,7 @@ class Reach:
 
 FIELDS: Mapping[type, Reach] = {
     StackSpec: Reach("services jobs", stacks="name configs secrets"),
+    RevisionNote: Reach("message commit without_replicas", stacks="rollback_on_failure"),
     job.JobSpec: Reach("service schedule is_manual keep_complete keep_failed", stacks="name stack"),
     job.Schedule: Reach("cron timezone concurrency missed_fires starting_deadline_s"),
     service.ServiceSpec: Reach(

@@ -1,4 +1,7 @@
-"""Hide the values of environment variables, which often are passwords, from the role `view`."""
+"""Hide the values of environment variables, which often are passwords, from the role `view`.
+
+A client that is limited to stacks reads only the revisions of these stacks.
+"""
 
 import json
 from collections.abc import Callable, Collection, Mapping
@@ -10,6 +13,7 @@ from immutables import Map
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.feed import Delta
 from meshswarm.store.view import Table, View
 
@@ -19,6 +23,9 @@ HIDDEN = "(hidden)"
 
 def readable_view(view: View, access: Access, tables: Collection[Table] = frozenset(Table)) -> View:
     """Return the view as a client with this access may read these tables of it."""
+    if access.stacks and Table.STACK_REVISIONS in tables:
+        own = {k: row for k, row in view.stack_revisions.items() if row.spec.name in access.stacks}
+        view = evolve(view, stack_revisions=Map(own))
     if access.role.includes(AccessRole.DEPLOY):
         return view
     changes: dict[str, Any] = {
@@ -31,6 +38,9 @@ def readable_view(view: View, access: Access, tables: Collection[Table] = frozen
 
 def readable_delta(delta: Delta, access: Access) -> Delta:
     """Return the delta as a client with this access may read it."""
+    if access.stacks and delta.stack_revisions:
+        own = tuple(row for row in delta.stack_revisions if row.spec.name in access.stacks)
+        delta = evolve(delta, stack_revisions=own)
     if access.role.includes(AccessRole.DEPLOY):
         return delta
     changes: dict[str, Any] = {
@@ -64,6 +74,12 @@ def _spec(spec: ServiceSpec) -> ServiceSpec:
     return spec if task is spec.task else evolve(spec, task=task)
 
 
+def _stack_revision(row: StackRevision) -> StackRevision:
+    jobs = tuple(evolve(job, service=_spec(job.service)) for job in row.spec.jobs)
+    services = tuple(map(_spec, row.spec.services))
+    return evolve(row, spec=evolve(row.spec, services=services, jobs=jobs))
+
+
 def _posted(row: PostedService) -> PostedService:
     return evolve(
         row,
@@ -85,5 +101,6 @@ HIDING: Mapping[Table, Callable[[Any], object]] = {
     Table.REVISIONS: lambda row: evolve(row, task=_task(row.task)),
     Table.JOBS: lambda row: evolve(row, spec=evolve(row.spec, service=_spec(row.spec.service))),
     Table.POSTED_SERVICES: _posted,
+    Table.STACK_REVISIONS: _stack_revision,
 }
 """The tables whose rows contain specs, each with the function that hides the values in a row."""

@@ -209,6 +209,15 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
     return (effect, *restart_dependents(transaction, before))
 
 
+def turn_into_rollback(transaction: Transaction, service: Service, message: str) -> None:
+    """Let the rollout that has just begun follow the service's policy for rollbacks."""
+    rollout = transaction.view.rollouts.get(service.id)
+    if rollout is not None and rollout.phase is RolloutPhase.UPDATING:
+        phase, reason = RolloutPhase.ROLLING_BACK, RolloutReason.BY_HAND
+        stable, policy = rollout.stable_revision, service.spec.rollback
+        _begin(transaction, service.id, phase, stable, reason, message, policy)
+
+
 def _before(transaction: Transaction, service: Service) -> int:
     """Return the revision from before the last rollout."""
     rollout = transaction.view.rollouts.get(service.id)

@@ -25,6 +25,7 @@ TABLES = (
     Table.NODES,
     Table.SERVICES,
     Table.REVISIONS,
+    Table.STACK_REVISIONS,
     Table.TASKS,
     Table.JOBS,
     Table.HELD_VOLUMES,
@@ -137,6 +138,10 @@ class Needs:
         for user, spec in self._specs():
             for key in images_of(spec):
                 found[key].add(user)
+        of_services = set(found)
+        for revision in self._view.stack_revisions.values():
+            for key in {key for task in revision.tasks for key in images_of(task)} - of_services:
+                found[key].add(_rollback(f"stack {revision.spec.name}"))
         return found
 
     @cached_property

@@ -52,7 +52,8 @@ def mounts_of(view: View, digest: str) -> list[Mount]:
 def _needed_specs(view: View) -> tuple[TaskSpec, ...]:
     kept = (one.task for numbered in view.revisions.values() for one in numbered.values())
     present = (task for _, task in _present_specs(view))
-    return (*kept, *present)
+    of_stacks = (task for row in view.stack_revisions.values() for task in row.tasks)
+    return (*kept, *of_stacks, *present)
 
 
 def _present_specs(view: View) -> Iterator[tuple[str, TaskSpec]]:

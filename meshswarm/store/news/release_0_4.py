@@ -2,10 +2,18 @@
 
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
 from meshswarm.model.stack import Owner, Stack
+from meshswarm.model.stack_revision import (
+    RevisionFile,
+    RevisionNote,
+    RevisionOutcome,
+    StackRevision,
+)
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.store.commands import PutStack
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.owners import RecordOwners
+from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import Table
 
@@ -24,4 +32,12 @@ NEWS |= News(
     members={MountKind: frozenset({"PROJECT"})},
 )
 
-NEWS |= News(attributes={Stack: frozenset({"revision"})})
+NEWS |= News(
+    classes=frozenset({RevisionFile, RevisionNote, RevisionOutcome, StackRevision}),
+    attributes={
+        Stack: frozenset({"revision"}),
+        PutStack: frozenset({"note", "builds_on", "file_versions"}),
+    },
+    tables=frozenset({Table.STACK_REVISIONS}),
+)
+NEWS |= News(classes=frozenset({RevertStack, RollBackStack, SettleRevision}))

@@ -25,6 +25,7 @@ from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNode
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
+from meshswarm.store.topics.stack_revisions import StackRevisionCommand
 from meshswarm.store.topics.volume_transfers import TransferCommand
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 
@@ -61,4 +62,5 @@ TopicCommand = (
     | StepReplicas
     | BindPaths
     | RecordOwners
+    | StackRevisionCommand
 )

@@ -1,6 +1,7 @@
 """`meshswarm service update|rollback|pause|resume|restart`: change a service step by step."""
 
 import inspect
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any
@@ -9,8 +10,11 @@ import typer
 
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services import verbs
+from meshswarm.actions.stacks.rollback import secrets_in_words
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.registries.options import Pull, ResolveImage, WithRegistryAuth
 from meshswarm.cli.services.update import flags, spec_edits
+from meshswarm.cli.stacks.revision_options import Yes, confirm
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import act
@@ -82,15 +86,20 @@ def rollback(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    yes: Yes = False,
 ) -> None:
     """Return to an earlier revision, and wait until it runs.
 
-    The revision becomes current again exactly as it was.
+    The revision becomes current again exactly as it was. If that brings back a replaced secret,
+    the command asks on a terminal, and warns elsewhere.
 
     Example: `meshswarm service rollback shop_web --to 3`
     """
-    wait_s = None if detach else timeout
-    act(options_of(ctx, output), partial(verbs.rollback, name=service, to=to, wait_s=wait_s))
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    finding = partial(verbs.secrets_of_rollback, name=service, to=to)
+    if not yes and sys.stdin.isatty() and (secrets := ask(options, finding)):
+        confirm(secrets_in_words(secrets))
+    act(options, partial(verbs.rollback, name=service, to=to, wait_s=wait_s))
 
 
 def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:

@@ -1,0 +1,208 @@
+"""Give a deploy its revision, and follow the rollback that the cluster makes if it fails."""
+
+import asyncio
+import subprocess
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import aclosing, asynccontextmanager, suppress
+
+from attrs import evolve
+
+from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.waiting.crash_output import last_lines
+from meshswarm.actions.waiting.slots import Goal, slot_name
+from meshswarm.actions.waiting.wait import TABLES, wait
+from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import MeshswarmError, RolledBack, Unavailable, WaitTimedOut
+from meshswarm.ids import Version
+from meshswarm.model.node import NodeRole
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import (
+    RevisionNote,
+    RevisionOutcome,
+    StackRevision,
+    stack_revision_key,
+)
+from meshswarm.model.task import TaskState
+from meshswarm.store.commands import PutStack
+from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.versions import WITH_STACK_REVISIONS, behind
+from meshswarm.store.view import Table, View
+
+GIT_S = 5.0
+"""How long git may take to name the commit."""
+
+HISTORY = (Table.STACKS, Table.STACK_REVISIONS)
+
+
+async def with_base(client: Client, stack: str, choices: Choices) -> Choices:
+    """Return the choices with the stack's present revision as the one to build on, if they name
+    none."""
+    if choices.builds_on is not None:
+        return choices
+    return evolve(choices, builds_on=_number(await client.read(Table.STACKS), stack))
+
+
+async def put_command(
+    before: View, loaded: Loaded, spec: StackSpec, choices: Choices, tell: Tell
+) -> PutStack:
+    """Return the command for a deploy. It has a note once all managers know revisions."""
+    goes_back = choices.rollback_on_failure
+    goes_back = loaded.rollback_on_failure if goes_back is None else goes_back
+    managers = (node.id for node in before.nodes.values() if node.role is NodeRole.MANAGER)
+    if (late := behind(before, managers, WITH_STACK_REVISIONS)) is not None:
+        why = f"{late.name} still runs meshswarm {late.version}, so this deploy gets no revision"
+        if goes_back:
+            tell(warning(f"{why}, and the stack is not rolled back if it fails"))
+        elif choices.message:
+            tell(note(why))
+        return PutStack(spec=spec)
+    folder = choices.project.directory if choices.project is not None else None
+    said = RevisionNote(
+        message=choices.message,
+        commit="" if folder is None else await asyncio.to_thread(commit_of, folder),
+        rollback_on_failure=goes_back,
+        without_replicas=tuple(sorted(loaded.without_replicas)),
+    )
+    builds_on = _number(before, spec.name) if choices.builds_on is None else choices.builds_on
+    return PutStack(spec=spec, note=said, builds_on=builds_on)
+
+
+def with_files(command: PutStack, versions: Mapping[str, Version]) -> PutStack:
+    """Return the command so that it is refused if another deploy replaces these contents."""
+    return command if command.note is None else evolve(command, file_versions=versions)
+
+
+def _number(view: View, stack: str) -> int:
+    return view.stacks[stack].revision if stack in view.stacks else 0
+
+
+def commit_of(folder: str) -> str:
+    """Return the git commit that is checked out in the folder; empty if git names none."""
+    command = ["git", "-C", folder, "rev-parse", "--verify", "--quiet", "HEAD"]
+    try:
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=GIT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):  # such as on a host without git
+        return ""
+    return done.stdout.decode(errors="replace").strip() if done.returncode == 0 else ""
+
+
+async def guarded_revision(client: Client, command: PutStack, tell: Tell) -> StackRevision | None:
+    """Return the revision that the accepted command has made, if its failure rolls the stack back.
+
+    Warn if the deploy asked for that in vain.
+    """
+    if command.note is None or not command.note.rollback_on_failure:
+        return None
+    key = stack_revision_key(command.spec.name, (command.builds_on or 0) + 1)
+    revision = (await client.read(*HISTORY)).stack_revisions.get(key)
+    if revision is None or revision.restores:  # the deploy has changed nothing
+        return None
+    if revision.no_fallback:
+        tell(warning(f"the stack is not rolled back if this deploy fails: {revision.no_fallback}"))
+    return revision if revision.fallback else None
+
+
+@asynccontextmanager
+async def following_rollback(
+    client: Client, revision: StackRevision | None, wait_s: float, tell: Tell
+) -> AsyncIterator[None]:
+    """Surround the wait for a revision. If the cluster rolls the stack back, wait for that too.
+
+    :raises RolledBack: once the earlier revision runs again.
+    """
+    if revision is None:
+        yield
+        return
+    ends_at = time.monotonic() + wait_s
+
+    def left_s() -> float:
+        return max(0.0, ends_at - time.monotonic())
+
+    try:
+        yield
+    except (Unavailable, WaitTimedOut):
+        raise
+    except MeshswarmError as error:
+        view = await _until(client, lambda view: _has_ended(view, revision), left_s())
+        await _follow(client, view, revision, left_s(), tell)
+        ended = view.stack_revisions.get(revision.key, revision)
+        if ended.outcome is RevisionOutcome.FAILED:
+            error.details += (ended.reason,)
+        raise
+    await _follow(client, await client.read(*HISTORY), revision, left_s(), tell)
+
+
+def _has_ended(view: View, revision: StackRevision) -> bool:
+    row = view.stack_revisions.get(revision.key)
+    return row is None or row.outcome is not RevisionOutcome.DEPLOYING
+
+
+async def _until(client: Client, holds: Callable[[View], bool], wait_s: float) -> View:
+    """Return the first view of the history for which the condition holds, or the last in time."""
+    view = await client.read(*HISTORY)
+    if holds(view):
+        return view
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait_s), aclosing(client.watch(*HISTORY)) as views:
+            async for newer in views:
+                view = newer if newer.index >= view.index else view
+                if holds(view):
+                    break
+    return view
+
+
+async def _follow(
+    client: Client, view: View, revision: StackRevision, wait_s: float, tell: Tell
+) -> None:
+    """If the revision was given up, wait for its rollback and raise `RolledBack`."""
+    name = revision.spec.name
+    failed = view.stack_revisions.get(revision.key)
+    if failed is None or failed.outcome is not RevisionOutcome.ROLLED_BACK:
+        return
+    tell(info(f"revision {failed.number} failed; {name} returns to revision {failed.fallback}"))
+    details = await _last_words(client, failed, tell)
+    back = latest_revision(view, name)
+    if back is not None and back.number == failed.number + 1:
+        try:
+            await wait(client, goal_of(back.spec, failed.spec), wait_s, tell)
+        except MeshswarmError as error:
+            error.details += (f"revision {failed.number} was given up: {failed.reason}", *details)
+            raise
+    raise RolledBack(
+        f"stack {name} was rolled back to revision {failed.fallback}: {failed.reason}",
+        details=details,
+        hint=f"meshswarm stack diff {name} {failed.fallback} {failed.number}",
+    )
+
+
+async def _last_words(client: Client, revision: StackRevision, tell: Tell) -> list[str]:
+    """Return the last lines of the task of this revision that failed last."""
+    view = await client.read(*TABLES)
+    failed = (
+        task
+        for task in view.tasks.values()
+        if task.stack == revision.spec.name and task.created_at_ms >= revision.created_at_ms
+        if task.status.state is TaskState.FAILED
+    )
+    task = max(failed, key=lambda task: (task.created_at_ms, task.id), default=None)
+    if task is None:
+        return []
+    slot = slot_name(view, task)
+    lines = await last_lines(client, task.id, slot, task.status.message, tell)
+    return [f"{slot} | {line}" for line in lines]
+
+
+def goal_of(spec: StackSpec, left: StackSpec | None = None) -> Goal:
+    """Return the goal of a stack's rollback. The other services of `left` must be gone."""
+    names = frozenset(service.name for service in spec.services)
+    return Goal(
+        whole=names,
+        gone=frozenset(service.name for service in left.services) - names if left else frozenset(),
+        specs={service.name: service.task for service in spec.services},
+        is_step=True,
+    )

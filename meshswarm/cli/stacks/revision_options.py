@@ -1,0 +1,37 @@
+"""The options of deploys and rollbacks that concern revisions, and the question about secrets."""
+
+import sys
+from typing import Annotated
+
+import typer
+
+from meshswarm.errors import MeshswarmError
+
+Message = Annotated[
+    str,
+    typer.Option(
+        "--message",
+        "-m",
+        metavar="TEXT",
+        help="Say what this change is for. `stack history` shows the text.",
+        show_default=False,
+    ),
+]
+RollbackOnFailure = Annotated[
+    bool | None,
+    typer.Option(
+        "--rollback-on-failure/--no-rollback-on-failure",
+        help="If a service or job fails, return the whole stack to its last good revision.",
+        show_default="`x-meshswarm.rollback_on_failure` in the file, or no",
+    ),
+]
+Yes = Annotated[
+    bool, typer.Option("--yes", "-y", help="Bring back replaced secrets without asking.")
+]
+
+
+def confirm(danger: str) -> None:
+    """Raise an error unless the user agrees to the rollback on the terminal."""
+    print(f"{danger}. Roll back? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
+        raise MeshswarmError("nothing was rolled back")

@@ -1,0 +1,160 @@
+"""`meshswarm stack history|diff|rollback`: list, compare and restore the revisions of a stack."""
+
+import sys
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.stacks.revision_changes import differences
+from meshswarm.actions.stacks.revisions import HISTORY
+from meshswarm.actions.stacks.rollback import plan_rollback, roll_back, secrets_in_words
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.stacks.revision_options import Message, Yes, confirm
+from meshswarm.cli.terminal.arguments import Stack
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
+from meshswarm.cli.terminal.progress import act
+from meshswarm.errors import NotFound
+from meshswarm.formats.plain_text import plain_line
+from meshswarm.model.stack_revision import StackRevision
+from meshswarm.reports.plain import plain
+from meshswarm.reports.wording import instant
+from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
+
+SHORT_COMMIT = 10
+"""The characters of a commit's name that the table shows."""
+
+
+def revision_row(revision: StackRevision) -> Row:
+    """Return a revision for programs."""
+    return {
+        "revision": revision.number,
+        "created": instant(revision.created_at_ms),
+        "by": revision.by or None,
+        "commit": revision.note.commit or None,
+        "message": revision.note.message,
+        "restores": revision.restores or None,
+        "outcome": revision.outcome.value,
+        "reason": revision.reason,
+    }
+
+
+def _notes(row: Row) -> str:
+    restores = f"rollback to {row['restores']}" if row["restores"] else ""
+    return "; ".join(str(part) for part in (restores, row["message"], row["reason"]) if part)
+
+
+def history(
+    ctx: typer.Context,
+    stack: Stack,
+    revision: Annotated[
+        int | None,
+        typer.Argument(
+            help="Print this revision with its resolved services and jobs.",
+            metavar="[REVISION]",
+            min=1,
+            show_default="a list of all",
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """List the revisions of a stack, and how they ended.
+
+    Example: `meshswarm stack history shop`, `meshswarm stack history shop 3`
+    """
+    options = options_of(ctx, output)
+    view = ask(options, lambda client: client.read(*HISTORY))
+    if revision is not None:
+        found = find_revision(view, stack, revision)
+        show_document(options, {**revision_row(found), "spec": plain(found.spec)})
+        return
+    if stack not in view.stacks:
+        raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+    rows = [revision_row(one) for one in revisions_of(view, stack)]
+    empty = f"stack {stack} has no revisions; its next `meshswarm deploy` makes one"
+    if view.stacks[stack].revision:
+        empty = f"this key is limited to other stacks, and cannot read the revisions of {stack}"
+    columns = (
+        Column("REVISION", "revision", is_kept=True),
+        Column("CREATED", "created"),
+        Column("BY", "by"),
+        Column("COMMIT", lambda row: str(row["commit"] or "")[:SHORT_COMMIT] or None),
+        Column("OUTCOME", "outcome", is_kept=True),
+        Column("MESSAGE", _notes, is_note=True),
+    )
+    show(options, Listing(columns=columns, rows=rows, name_key="revision", if_empty=empty))
+
+
+def diff(
+    ctx: typer.Context,
+    stack: Stack,
+    old: Annotated[int, typer.Argument(help="The revision to start from.", metavar="A", min=1)],
+    new: Annotated[
+        int | None,
+        typer.Argument(
+            help="The revision to compare it with.", metavar="[B]", min=1, show_default="the latest"
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Print what differs between two revisions of a stack.
+
+    Secrets, configs and environment variables are named, but their values are not shown.
+
+    Example: `meshswarm stack diff shop 3 4`
+    """
+    options = options_of(ctx, output)
+    view = ask(options, lambda client: client.read(*HISTORY))
+    first = find_revision(view, stack, old)
+    second = find_revision(view, stack, new or view.stacks[stack].revision)
+    found = differences(first, second)
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, plain(found))
+        return
+    if not found:
+        say(f"revisions {first.number} and {second.number} do not differ")
+    for one in found:
+        if options.format is Format.NAME:
+            print(plain_line(one.name))
+            continue
+        print(plain_line(f"{one.kind} {one.name} {one.verb}"))
+        for change in one.changes:
+            print(f"  {plain_line(str(change))}")
+
+
+def rollback(
+    ctx: typer.Context,
+    stack: Stack,
+    to: Annotated[
+        int | None,
+        typer.Option(
+            metavar="REVISION",
+            min=1,
+            help="The revision to return to. `stack history` lists them.",
+            show_default="the last one that succeeded before the present one",
+        ),
+    ] = None,
+    message: Message = "",
+    yes: Yes = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Return a whole stack to an earlier revision.
+
+    Services, jobs, configs, secrets and images return together, and the command waits until they
+    run. Data in volumes stays as it is, and a migration that has completed does not run again.
+
+    Example: `meshswarm stack rollback shop --to 3`
+    """
+    options = options_of(ctx, output)
+    planning = partial(plan_rollback, stack=stack, to=to, message=message, tell=options.on_notice)
+    plan = ask(options, planning)
+    if plan.secrets and not yes and sys.stdin.isatty():
+        confirm(secrets_in_words(plan.secrets))
+        yes = True
+    wait_s = None if detach else timeout
+    action = partial(roll_back, plan=plan, with_secrets=yes, wait_s=wait_s)
+    act(options, action, f"meshswarm stack ps {stack}")

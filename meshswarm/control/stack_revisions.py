@@ -1,0 +1,224 @@
+"""Decide how the latest revision of each stack ends, and roll the stack back if its deploy asked.
+
+The verdict is read from the rows of the stack's services, so it needs no client and survives a
+change of the leader. This step comes last in a pass: it sees the rollouts and runs that the pass
+has ended.
+"""
+
+from collections.abc import Collection
+
+from attrs import frozen
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.turns import began_ms, key_of
+from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
+from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.model.job import RunPhase
+from meshswarm.model.node import NodeState
+from meshswarm.model.rollout import Rollout, RolloutReason
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
+from meshswarm.model.task import TaskState
+from meshswarm.store.apply import apply_command
+from meshswarm.store.lookups.stack_revisions import last_succeeded, latest_revision, revisions_of
+from meshswarm.store.topics.stack_revisions import RevertStack, SettleRevision
+from meshswarm.store.view import View
+
+GRACE_MS = 30_000
+"""For this time after a deploy, two kinds of failure do not count: one from before the deploy,
+which may be tried again, and the crashes of a new service, which may wait for another one."""
+
+MOST_FAILURES = 5
+"""A slot of a new service has failed if this many of its tasks have ended in a row."""
+
+WATCHED_SLOTS = 100
+"""The slots of a new service that decide whether it works. The limit keeps a pass short."""
+
+LOOK_MS = 250
+"""How often to check whether a new service's running task has become stable."""
+
+_OPEN = (RevisionOutcome.DEPLOYING, RevisionOutcome.FAILED)
+_BY_USERS = (RolloutReason.BY_HAND, RolloutReason.STEP_DONE)
+_FAILURES = (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
+
+
+@frozen
+class _Verdict:
+    outcome: RevisionOutcome
+    reason: str = ""
+
+
+_UNDECIDED = _Verdict(RevisionOutcome.DEPLOYING)
+_DONE = _Verdict(RevisionOutcome.SUCCEEDED)
+_WORST_FIRST = (
+    RevisionOutcome.SUPERSEDED,
+    RevisionOutcome.FAILED,
+    RevisionOutcome.DEPLOYING,
+    RevisionOutcome.SUCCEEDED,
+)
+
+
+def settle_revisions(state: PassState) -> None:
+    """Record the outcome of each revision that has one now."""
+    if not state.view.stack_revisions:
+        return
+    latest = (latest_revision(state.view, name) for name in state.view.stacks)
+    undecided = [row for row in latest if row is not None and row.outcome in _OPEN]
+    for revision in sorted(undecided, key=lambda row: row.key):
+        if not state.is_full:
+            _settle(state, revision)
+        if state.is_full:
+            state.wake(state.now_ms)
+
+
+def _settle(state: PassState, revision: StackRevision) -> None:
+    name, version = revision.spec.name, revision.version
+    good = last_succeeded(revisions_of(state.view, name))
+    proven = {spec.name for spec in good.spec.services} if good else set()
+    verdicts = [_of_service(state, revision, spec, proven) for spec in revision.spec.services]
+    verdict = min(verdicts, key=lambda one: _WORST_FIRST.index(one.outcome), default=_DONE)
+    if verdict is _UNDECIDED or (revision.outcome is RevisionOutcome.FAILED and verdict != _DONE):
+        return
+    reason = verdict.reason
+    if verdict.outcome is RevisionOutcome.FAILED and revision.fallback:
+        if _is_migrating(state.view, revision):
+            return
+        revert = RevertStack(name=name, version=version, reason=reason)
+        refusal = apply_command(state.view, revert).outcome.error
+        if refusal is None:
+            state.do(revert)
+            # New tasks name the versions of their services, which only the commit gives them.
+            state.wake(state.now_ms)
+            return
+        reason = f"the stack was not rolled back, since {refusal.message}; {reason}"
+    state.do(SettleRevision(name=name, version=version, outcome=verdict.outcome, reason=reason))
+
+
+def _is_migrating(view: View, revision: StackRevision) -> bool:
+    """Return whether a job of the revision is at work, which a rollback would cut off halfway."""
+    jobs = (view.service_named(spec.name) for spec in revision.spec.services if spec.mode.is_job)
+    return any(
+        task.is_live and task.status.state is TaskState.RUNNING
+        for job in jobs
+        if job is not None and view.runs[job.id].started_at_ms >= revision.created_at_ms
+        for task in view.tasks_of(job.id)
+    )
+
+
+def _of_service(
+    state: PassState, revision: StackRevision, spec: ServiceSpec, proven: Collection[str]
+) -> _Verdict:
+    """Return what one service says about the revision. `proven` have run in an earlier one."""
+    service = state.view.service_named(spec.name)
+    if service is None:
+        return _Verdict(RevisionOutcome.SUPERSEDED, f"{spec.name} was removed")
+    rollout, run = state.view.rollouts.get(service.id), state.view.runs.get(service.id)
+    if rollout is not None and _was_reverted(revision, spec, service, rollout):
+        return _Verdict(RevisionOutcome.FAILED, f"{spec.name} was rolled back: {rollout.message}")
+    if service.spec.task != spec.task:
+        return _Verdict(RevisionOutcome.SUPERSEDED, f"{spec.name} was changed by itself")
+    if run is not None and run.phase is RunPhase.FAILED:
+        why = f"job {spec.name} failed: {run.message}"
+        return _failed(state, revision, service, run.ended_at_ms or 0, why)
+    if run is not None:
+        return _DONE if run.phase is RunPhase.COMPLETE else _UNDECIDED
+    if rollout is not None:
+        return _of_rollout(state, revision, service, rollout)
+    return _DONE if spec.name in proven else _of_new_service(state, revision, service)
+
+
+def _was_reverted(
+    revision: StackRevision, spec: ServiceSpec, service: Service, rollout: Rollout
+) -> bool:
+    """Return whether the service's own `failure_action` has taken it back from the revision."""
+    if not rollout.phase.goes_back or rollout.reason not in _FAILURES:
+        return False
+    was_restarted = not revision.restores and rollout.started_at_ms > revision.created_at_ms
+    return was_restarted or service.spec.task != spec.task
+
+
+def _of_rollout(
+    state: PassState, revision: StackRevision, service: Service, rollout: Rollout
+) -> _Verdict:
+    if rollout.phase.is_paused and rollout.reason not in _BY_USERS:
+        why = f"the rollout of {service.spec.name} is paused: {rollout.message}"
+        return _failed(state, revision, service, rollout.since_ms, why)
+    return _UNDECIDED if rollout.is_under_way else _DONE
+
+
+def _failed(
+    state: PassState, revision: StackRevision, service: Service, since_ms: int, why: str
+) -> _Verdict:
+    """Return a failure, unless it is older than the revision and may still be tried again."""
+    is_new = since_ms > revision.created_at_ms
+    if is_new or _has_passed(state, revision, service, GRACE_MS):
+        return _Verdict(RevisionOutcome.FAILED, why)
+    return _UNDECIDED
+
+
+def _has_passed(state: PassState, revision: StackRevision, service: Service, ms: int) -> bool:
+    """Return whether the revision is this old. If it is not, the pass is repeated then."""
+    due_ms = revision.created_at_ms + ms
+    if due_ms > state.now_ms and revision.outcome is RevisionOutcome.DEPLOYING:
+        state.look_again(service.id, due_ms)
+    return due_ms <= state.now_ms
+
+
+def _of_new_service(state: PassState, revision: StackRevision, service: Service) -> _Verdict:
+    """Judge a service by its slots, since its first tasks have no rollout."""
+    missing = [slot for slot in _watched(state, service) if not _is_done(state, service, slot)]
+    for slot in missing:
+        failed = last_failure(slot)
+        if failed is None:
+            continue
+        why = f"{service.spec.name}.{key_of(slot)} failed: {failed.status.message}"
+        is_looping = failures(slot) >= MOST_FAILURES
+        if _is_over(state.view, service, slot):
+            return _failed(state, revision, service, failed.status.since_ms, why)
+        if is_looping and _has_passed(state, revision, service, GRACE_MS):
+            return _Verdict(RevisionOutcome.FAILED, why)
+    if not missing:
+        return _DONE
+    deadline_s = service.spec.update.progress_deadline_s
+    if not _has_passed(state, revision, service, round(1_000 * deadline_s)):
+        return _UNDECIDED
+    late = f"{service.spec.name}.{key_of(missing[0])}"
+    return _Verdict(RevisionOutcome.FAILED, f"{late} is not healthy after {deadline_s:g} s")
+
+
+def _watched(state: PassState, service: Service) -> list[Slot]:
+    view = state.view
+    if service.spec.replicas > WATCHED_SLOTS:
+        tasks = state.slots_of(service.id).rows_of(range(1, WATCHED_SLOTS + 1))
+        return slots_of(tasks) or [Slot(number=1)]
+    return [
+        slot
+        for slot in slots_wanted(view, service)
+        if slot.node_id is None or view.nodes[slot.node_id].state is NodeState.READY
+    ]
+
+
+def _is_done(state: PassState, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's task is healthy and stable, or has completed for good."""
+    task = slot.live
+    if task is None:
+        has_completed = slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
+        return has_completed and _is_over(state.view, service, slot)
+    if not task.is_healthy:
+        return False
+    if is_stable(state.view, service, slot, task, state.now_ms):
+        return True
+    monitored_ms = began_ms(task, state.now_ms) + round(1_000 * service.spec.update.monitor_s)
+    is_ahead = monitored_ms > state.now_ms
+    state.look_again(service.id, monitored_ms if is_ahead else state.now_ms + LOOK_MS)
+    return False
+
+
+def _is_over(view: View, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's last task has ended, and nothing will replace it."""
+    if slot.latest is None or slot.live is not None:
+        return False
+    policy = restart_of(service, view.spec_of(slot.latest).task)
+    return stays_down(slot, policy, service.revision) is not None

@@ -1,0 +1,313 @@
+"""Carry out the commands that record, settle and restore the revisions of stacks."""
+
+import hashlib
+from collections.abc import Iterator
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed
+from meshswarm.ids import Version
+from meshswarm.model.config import Config
+from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import (
+    RevisionFile,
+    RevisionNote,
+    RevisionOutcome,
+    StackRevision,
+)
+from meshswarm.store.commands import PutConfig, PutSecret, PutStack
+from meshswarm.store.handlers import configs, files, rollouts, services
+from meshswarm.store.lookups.stack_revisions import (
+    find_revision,
+    last_succeeded,
+    latest_revision,
+    restored_spec,
+    revisions_of,
+)
+from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+KEPT_REVISIONS = 10
+"""How many revisions of a stack are kept, besides the last one that succeeded."""
+
+KEPT_BYTES = 2_000_000
+"""The size of a stack's revisions from which the oldest are forgotten. The latest revision and the
+last one that succeeded stay in any case."""
+
+MAX_MESSAGE = 1_000
+"""The longest message of a revision, in characters. Longer ones are refused; reasons are cut."""
+
+MAX_COMMIT = 64
+"""The length of a commit's name with SHA-256."""
+
+
+# --- users ------------------------------------------------------------------------------------
+
+
+def put_stack(transaction: Transaction, command: PutStack) -> Effects:
+    """Put the stack. With a note, record a revision, unless the latest one says the same."""
+    before, name = evolve(transaction.view), command.spec.name
+    _check_latest(before, name, command.builds_on)
+    for key, version in sorted(command.file_versions.items()):
+        kind, _, file = key.partition("/")
+        row = (before.secrets if kind == FileKind.SECRET.value else before.configs).get(file)
+        if row is None or row.version != version:
+            raise _overtaken(f"somebody else changed {kind} {file} meanwhile", name)
+    effects = services.put_stack(transaction, command)
+    if command.note is None:
+        return effects
+    revision = _revision(transaction, command.spec, command.note)
+    if command.note.rollback_on_failure:
+        revision = _with_fallback(before, revision)
+    if _is_news(before, revision, effects):
+        _record(transaction, revision)
+    return effects
+
+
+def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects:
+    """Restore a revision. Nothing is recorded if the stack is exactly as that revision says."""
+    target = find_revision(transaction.view, command.name, command.to)
+    _check_latest(transaction.view, command.name, command.builds_on)
+    effects, revision = _restore(transaction, target, command.message)
+    if _is_news(transaction.view, revision, effects):
+        _record(transaction, revision)
+    return effects
+
+
+def _check_latest(view: View, stack: str, builds_on: int | None) -> None:
+    number = view.stacks[stack].revision if stack in view.stacks else 0
+    if builds_on not in (None, number):
+        raise _overtaken(
+            f"somebody else changed stack {stack} meanwhile: it is at revision {number}, "
+            f"not at {builds_on}",
+            stack,
+        )
+
+
+def _overtaken(message: str, stack: str) -> Conflict:
+    look = f"`meshswarm stack history {stack}`"
+    return Conflict(message, hint=f"no service was changed; look at {look}, then try again")
+
+
+# --- controllers ------------------------------------------------------------------------------
+
+
+def settle_revision(transaction: Transaction, command: SettleRevision) -> Effects:
+    """Record how the latest revision has ended."""
+    revision = _latest_at(transaction.view, command.name, command.version)
+    _settle(transaction, revision, command.outcome, command.reason)
+    return ()
+
+
+def revert_stack(transaction: Transaction, command: RevertStack) -> Effects:
+    """Give up the latest revision, and restore its fallback. The new revision has no fallback, so
+    rollbacks cannot loop."""
+    failed = _latest_at(transaction.view, command.name, command.version)
+    target = find_revision(transaction.view, command.name, failed.fallback)
+    _settle(transaction, failed, RevisionOutcome.ROLLED_BACK, command.reason)
+    _, revision = _restore(transaction, target, f"revision {failed.number} failed")
+    _record(transaction, evolve(revision, by=""))
+    return ()
+
+
+def _latest_at(view: View, stack: str, version: Version) -> StackRevision:
+    revision = latest_revision(view, stack)
+    if revision is None or revision.version != version:
+        raise Conflict(f"the latest revision of stack {stack} is not at version {version}")
+    return revision
+
+
+# --- rollbacks --------------------------------------------------------------------------------
+
+
+def _restore(
+    transaction: Transaction, target: StackRevision, message: str
+) -> tuple[Effects, StackRevision]:
+    """Put the stack as the revision has it. Returns the effects, and the revision to record."""
+    before, name = evolve(transaction.view), target.spec.name
+    restored: list[tuple[str, str]] = []
+    for file in target.files:
+        content = before.content(file.use)
+        if content is None:
+            raise Conflict(
+                f"revision {target.number} of stack {name} uses {file.kind.value} {file.name}, "
+                "which was removed",
+                hint="deploy the file of that version",
+            )
+        if file.is_own and _restore_file(transaction, file, content):
+            restored.append((file.name, f"{file.kind.value} restored"))
+    spec = restored_spec(before, target)
+    effects = services.put_stack(transaction, PutStack(spec=spec))
+    for service in transaction.view.services_of(name):
+        if service.id in before.services and before.services[service.id].revision != (
+            service.revision
+        ):
+            why = f"stack {name} returns to its revision {target.number}"
+            rollouts.turn_into_rollback(transaction, service, why)
+    note = evolve(target.note, message=message, rollback_on_failure=False)
+    return (*effects, *restored), evolve(_revision(transaction, spec, note), restores=target.number)
+
+
+def _restore_file(
+    transaction: Transaction, file: RevisionFile, content: Config | Secret | KeptFile
+) -> bool:
+    """Make the content the newest one again, which is what jobs get. Returns whether it was not."""
+    present = transaction.view.file(file.kind, file.name)
+    if present is not None and _digest(file.kind, present) == file.digest:
+        return False
+    assert isinstance(content, KeptFile), f"{file.name} has another content, so this one is kept"
+    if file.kind is FileKind.CONFIG:
+        config = PutConfig(name=file.name, data=content.data, labels=file.labels)
+        configs.put_config(transaction, config)
+        return True
+    secret = PutSecret(
+        name=file.name,
+        sealed=content.data,
+        digest=content.digest,
+        key_id=content.key_id,
+        labels=file.labels,
+    )
+    files.put_secret(transaction, secret)
+    return True
+
+
+def _with_fallback(before: View, revision: StackRevision) -> StackRevision:
+    """Return the revision with the one to return to, or with the reason why there is none.
+
+    Nobody can be asked when the revision fails. So the fallback may only have secrets that the
+    stack's services still used before this deploy.
+    """
+    name = revision.spec.name
+    target = last_succeeded(revisions_of(before, name))
+    if target is None:
+        return evolve(revision, no_fallback="no earlier revision has succeeded")
+    in_use = {
+        (use.source, _digest(use.kind, content))
+        for use in _uses_in(before, name)
+        if (content := before.content(use)) is not None
+    }
+    digests = {(file.kind, file.name, file.version): file.digest for file in target.files}
+    retired = {
+        use.source
+        for spec in restored_spec(before, target).services
+        for use in spec.task.files
+        if use.kind is FileKind.SECRET
+        if (digest := digests.get((use.kind, use.source, use.version)))
+        and (use.source, digest) not in in_use
+        and not (use.source in before.secrets and before.secrets[use.source].digest == digest)
+    }
+    if retired:
+        why = f"revision {target.number} would bring back the replaced {listed(sorted(retired))}"
+        return evolve(revision, no_fallback=why)
+    return evolve(revision, fallback=target.number)
+
+
+def _uses_in(view: View, stack: str) -> Iterator[FileUse]:
+    """Yield the files of the stack's services, also of the revisions that rollouts still leave."""
+    for service in view.services_of(stack):
+        yield from service.spec.task.files
+        rollout = view.rollouts.get(service.id)
+        if rollout is not None and rollout.is_under_way:
+            yield from view.revisions[service.id][rollout.stable_revision].task.files
+
+
+# --- rows -------------------------------------------------------------------------------------
+
+
+def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) -> StackRevision:
+    """Return the next revision of a stack that has just been put."""
+    view = transaction.view
+    if len(note.message) > MAX_MESSAGE:
+        raise Invalid(f"the message has {len(note.message)} characters; at most {MAX_MESSAGE}")
+    if len(note.commit) > MAX_COMMIT:
+        raise Invalid(f"the name of a commit has at most {MAX_COMMIT} characters")
+    stored = tuple(view.services[view.service_ids[one.name]].spec for one in asked.services)
+    spec = evolve(asked, services=stored)
+    unsized = sorted({one.name for one in stored}.intersection(note.without_replicas))
+    revision = StackRevision(
+        number=view.stacks[spec.name].revision + 1,
+        spec=spec,
+        files=_files_of(view, spec),
+        note=evolve(note, without_replicas=tuple(unsized)),
+        by=transaction.by,
+        created_at_ms=view.clock_ms,
+    )
+    return evolve(revision, size_bytes=len(codec.encode(revision)))
+
+
+def _files_of(view: View, spec: StackSpec) -> tuple[RevisionFile, ...]:
+    """Return the contents that the services use, and the newest ones of the stack's own files."""
+    uses = [use for service in spec.services for use in service.task.files]
+    found = {
+        (pin_key(use.kind, use.source), use.version): _file(use.kind, content)
+        for use in uses
+        if (content := view.content(use)) is not None
+    }
+    for kind, names in ((FileKind.CONFIG, spec.configs), (FileKind.SECRET, spec.secrets)):
+        for name in names:
+            row = view.file(kind, name)
+            assert row is not None, f"the stack was put, so its {kind.value} {name} exists"
+            own = evolve(_file(kind, row), labels=row.labels, is_own=True)
+            found[pin_key(kind, row.name), row.version] = own
+    return tuple(found[key] for key in sorted(found))
+
+
+def _file(kind: FileKind, row: Config | Secret | KeptFile) -> RevisionFile:
+    return RevisionFile(kind=kind, name=row.name, version=row.version, digest=_digest(kind, row))
+
+
+def _digest(kind: FileKind, row: Config | Secret | KeptFile) -> bytes:
+    if isinstance(row, Secret) or (isinstance(row, KeptFile) and kind is FileKind.SECRET):
+        return row.digest
+    return hashlib.blake2b(row.data, digest_size=16).digest()
+
+
+def _is_news(view: View, revision: StackRevision, effects: Effects) -> bool:
+    """Return whether the command has changed anything, or the latest revision says otherwise."""
+    latest = latest_revision(view, revision.spec.name)
+    if latest is None or latest.outcome is RevisionOutcome.SUPERSEDED:
+        return True
+    is_changed = any(effect != "unchanged" for _, effect in effects)
+    return is_changed or _gist(latest) != _gist(revision)
+
+
+def _gist(revision: StackRevision) -> object:
+    """Return what a rollback to the revision would restore."""
+    specs = {
+        one.name: evolve(one, replicas=0)
+        if one.autoscale or one.name in revision.note.without_replicas
+        else one
+        for one in revision.spec.services
+    }
+    contents = {(file.kind, file.name, file.digest) for file in revision.files}
+    return specs, {job.name: job for job in revision.spec.jobs}, contents
+
+
+def _record(transaction: Transaction, revision: StackRevision) -> None:
+    """Make the revision the stack's latest, and forget the oldest beyond the limits."""
+    name = revision.spec.name
+    latest = latest_revision(transaction.view, name)
+    if latest is not None and latest.outcome is RevisionOutcome.DEPLOYING:
+        why = f"revision {revision.number} came before it had ended"
+        _settle(transaction, latest, RevisionOutcome.SUPERSEDED, why)
+    transaction.put_row(Table.STACK_REVISIONS, revision.key, revision)
+    transaction.put_stack(evolve(transaction.view.stacks[name], revision=revision.number))
+    rows = revisions_of(transaction.view, name)
+    good, size = last_succeeded(rows), 0
+    for newer, row in enumerate(reversed(rows)):
+        size += row.size_bytes
+        if newer and row is not good and (newer >= KEPT_REVISIONS or size > KEPT_BYTES):
+            transaction.drop_row(Table.STACK_REVISIONS, row.key)
+
+
+def _settle(
+    transaction: Transaction, revision: StackRevision, outcome: RevisionOutcome, reason: str
+) -> None:
+    settled = evolve(revision, outcome=outcome, reason=reason[:MAX_MESSAGE])
+    transaction.put_row(Table.STACK_REVISIONS, revision.key, settled)

@@ -1,0 +1,132 @@
+"""Look up a stack's revisions, and what a return to one of them would do."""
+
+from collections.abc import Iterable
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.model.dependency import Condition
+from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret
+from meshswarm.model.job import RunPhase
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionOutcome, StackRevision, stack_revision_key
+from meshswarm.model.task import TaskState
+from meshswarm.store.view import View
+
+
+def revisions_of(view: View, stack: str) -> list[StackRevision]:
+    """Return the stack's kept revisions, the oldest first."""
+    rows = (row for row in view.stack_revisions.values() if row.spec.name == stack)
+    return sorted(rows, key=lambda row: row.number)
+
+
+def latest_revision(view: View, stack: str) -> StackRevision | None:
+    """Return the stack's latest revision; None if it has none."""
+    row = view.stacks.get(stack)
+    return view.stack_revisions.get(stack_revision_key(stack, row.revision)) if row else None
+
+
+def find_revision(view: View, stack: str, number: int) -> StackRevision:
+    """Return the revision with this number. Raises `NotFound`."""
+    if stack not in view.stacks:
+        raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+    found = view.stack_revisions.get(stack_revision_key(stack, number))
+    if found is None:
+        raise NotFound(
+            f"stack {stack} has no revision {number}", hint=f"meshswarm stack history {stack}"
+        )
+    return found
+
+
+def last_succeeded(rows: Iterable[StackRevision]) -> StackRevision | None:
+    """Return the newest of these revisions that has succeeded; None if none has."""
+    good = (row for row in rows if row.outcome is RevisionOutcome.SUCCEEDED)
+    return max(good, key=lambda row: row.number, default=None)
+
+
+def revision_before(view: View, stack: str) -> StackRevision:
+    """Return the last revision that succeeded before the present one.
+
+    A rollback stands for the revision that it has restored, so each further rollback goes further
+    back, and never to the version that was just left.
+
+    :raises Conflict: if no such revision is kept.
+    """
+    if stack not in view.stacks:
+        raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+    rows = {row.number: row for row in revisions_of(view, stack)}
+    number = view.stacks[stack].revision
+    while number in rows and rows[number].restores:
+        number = rows[number].restores
+    found = last_succeeded(row for row in rows.values() if row.number < number)
+    if found is None:
+        raise Conflict(
+            f"stack {stack} has no earlier revision that succeeded",
+            hint=f"name one with --to; `meshswarm stack history {stack}` lists them",
+        )
+    return found
+
+
+def restored_spec(view: View, revision: StackRevision) -> StackSpec:
+    """Return the stack that a rollback to the revision asks for.
+
+    A migration that has completed keeps its present version, and so does not run again: its old
+    version would meet data that it does not know.
+    """
+    awaited = {
+        dependency.service
+        for service in revision.spec.services
+        for dependency in service.depends_on
+        if dependency.condition is Condition.COMPLETED
+    }
+
+    def restored(spec: ServiceSpec) -> ServiceSpec:
+        present = view.service_named(spec.name)
+        if present is None or (present.spec.mode, present.spec.stack) != (spec.mode, spec.stack):
+            return spec
+        if (spec.mode.is_job or spec.name in awaited) and _has_completed(view, present):
+            return evolve(spec, task=present.spec.task, replicas=present.spec.replicas)
+        if spec.name in revision.note.without_replicas:
+            return evolve(spec, replicas=present.spec.replicas)
+        return spec
+
+    return evolve(revision.spec, services=tuple(map(restored, revision.spec.services)))
+
+
+def _has_completed(view: View, service: Service) -> bool:
+    if (run := view.runs.get(service.id)) is not None:
+        return run.phase is RunPhase.COMPLETE
+    tasks = [task for task in view.tasks_of(service.id) if task.revision == service.revision]
+    states = [task.status.state for task in tasks]
+    return TaskState.COMPLETE in states and all(state.is_terminal for state in states)
+
+
+def replaced_secrets(view: View, uses: Iterable[FileUse], present: Iterable[FileUse]) -> list[str]:
+    """Return the secrets of which `uses` have a content that was replaced or removed since.
+
+    A content that the `present` uses have too does not come back, and is left out.
+    """
+    running = {(use.source, _digest(view, use)) for use in present}
+    return sorted(
+        {
+            use.source
+            for use in uses
+            if (digest := _digest(view, use)) and (use.source, digest) not in running
+            if use.source not in view.secrets or view.secrets[use.source].digest != digest
+        }
+    )
+
+
+def secrets_brought_back(view: View, revision: StackRevision) -> list[str]:
+    """Return the secrets whose replaced contents a rollback to the revision would bring back."""
+    wanted = (use for spec in restored_spec(view, revision).services for use in spec.task.files)
+    present = (use for row in view.services_of(revision.spec.name) for use in row.spec.task.files)
+    own = (file.use for file in revision.files if file.is_own)
+    return sorted({*replaced_secrets(view, wanted, present), *replaced_secrets(view, own, ())})
+
+
+def _digest(view: View, use: FileUse) -> bytes:
+    """Return the digest of a secret's content; empty for a config, or a content that is gone."""
+    row = view.content(use) if use.kind is FileKind.SECRET else None
+    return row.digest if isinstance(row, Secret | KeptFile) else b""

@@ -1,0 +1,227 @@
+"""Stacks have revisions: their history, differences and rollbacks, with the real controllers."""
+
+import io
+import json
+import subprocess
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cli.main import main
+from meshswarm.model.file import FileKind
+from meshswarm.store.commands import PutConfig, PutStack
+from meshswarm.store.lookups.stack_revisions import revisions_of
+from tests.support.fake_cluster import FakeClient, cluster_of, running, then
+
+PROCESS = "x-meshswarm: {runtime: process}"
+GOES_BACK = "--rollback-on-failure"
+
+
+class Shop:
+    """A project's folder, and a cluster that runs while somebody watches."""
+
+    def __init__(self, folder, capsys):
+        self.folder, self.capsys = folder, capsys
+        self.client = FakeClient(cluster_of("n1"))
+        self.client.on_change = running
+
+    def run(self, *arguments):
+        self.capsys.readouterr()
+        code = main(list(arguments), self.client.connect)
+        self.out, self.err = self.capsys.readouterr()
+        return code
+
+    def deploy(self, version, *flags, web="serve", migrate="finish", key="one", more="", top=""):
+        (self.folder / "key.txt").write_text(key)
+        common = f'{PROCESS}, environment: {{VERSION: "{version}"}}'
+        (self.folder / "compose.yml").write_text(f"""
+services:
+  migrate:
+    {{{common}, command: [{migrate}],
+     deploy: {{mode: replicated-job, restart_policy: {{condition: none}}}}}}
+  web:
+    {{{common}, command: [{web}], secrets: [key],
+     depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+  worker: {{{common}, command: [work], configs: [{{source: page, target: page}}]}}
+  {more}
+jobs:
+  report: {{{common}, command: [finish], triggers: {{manual: true}}}}
+configs: {{page: {{content: "page {version}"}}}}
+secrets: {{key: {{file: key.txt}}}}
+{top}
+""")
+        return self.run("deploy", str(self.folder), "-p", "shop", "--timeout", "20", *flags)
+
+    def rest(self, seconds=15):
+        for _ in range(seconds):
+            self.client.view = running(self.client.view)
+
+    def released(self, *versions, **parts):
+        for version in versions:
+            assert self.deploy(version, **parts) == 0, self.err
+            self.rest(2)
+
+    def version_of(self, name):
+        return self.client.view.find_service(f"shop_{name}").spec.task.environment["VERSION"]
+
+    @property
+    def outcomes(self):
+        return [row.outcome.value for row in revisions_of(self.client.view, "shop")]
+
+    def tasks_of(self, name):
+        view = self.client.view
+        return {task.id for task in view.tasks_of(view.find_service(f"shop_{name}").id)}
+
+
+@pytest.fixture
+def shop(tmp_path, capsys):
+    return Shop(tmp_path, capsys)
+
+
+def test_the_history_has_message_commit_and_outcome_but_no_secret(shop):
+    git = ["git", "-C", str(shop.folder), "-c", "user.name=a", "-c", "user.email=a@localhost"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "first"], check=True)
+    head = subprocess.check_output([*git, "rev-parse", "HEAD"], text=True).strip()
+    assert shop.deploy(1, "-m", "open the shop", key="hunter2") == 0, shop.err
+    shop.released(1, key="hunter2")  # the same file again makes no revision
+    assert shop.run("stack", "history", "shop", "-o", "json") == 0
+    [row] = json.loads(shop.out)
+    assert (row["message"], row["commit"], row["outcome"]) == ("open the shop", head, "succeeded")
+    assert shop.run("stack", "history", "shop", "1") == 0
+    assert "shop_worker" in shop.out
+    assert "hunter2" not in shop.out
+    assert shop.run("stack", "history", "shop", "2") == 5
+
+
+def test_a_diff_names_what_changed_without_values(shop):
+    shop.released(1)
+    shop.released(2, web="faster", key="two", more=f"mail: {{{PROCESS}, command: [send]}}")
+    assert shop.run("stack", "diff", "shop", "1", "2") == 0
+    lines = shop.out.splitlines()
+    assert "  command 'serve' -> 'faster'" in lines
+    assert "  environment VERSION changed" in lines
+    named = {"service shop_mail added", "job shop_report changed", "secret shop_key changed"}
+    assert named <= set(lines)
+
+
+def test_a_rollback_restores_everything_in_one_command_but_runs_no_migration(shop):
+    shop.released(1)
+    shop.released(2, more=f"mail: {{{PROCESS}, command: [send]}}")
+    assert shop.run("service", "scale", "shop_worker=3") == 0
+    migrations, proposed = shop.tasks_of("migrate"), len(shop.client.proposed)
+    assert shop.run("stack", "rollback", "shop") == 0, shop.err
+    assert "shop_migrate has completed, so it keeps its version" in shop.err
+    view = shop.client.view
+    assert len(shop.client.proposed) == proposed + 1
+    assert [shop.version_of(name) for name in ("web", "worker", "migrate")] == ["1", "1", "2"]
+    assert view.find_job("shop_report").spec.service.task.environment == {"VERSION": "1"}
+    assert view.configs["shop_page"].data == b"page 1"
+    assert view.service_named("shop_mail") is None
+    assert view.find_service("shop_worker").spec.replicas == 3
+    assert shop.tasks_of("migrate") == migrations
+
+
+def test_each_rollback_goes_further_back(shop):
+    shop.released(1, 2, 3)
+    for version in ("2", "1"):
+        assert shop.run("stack", "rollback", "shop") == 0, shop.err
+        assert shop.version_of("web") == version
+    assert shop.run("stack", "rollback", "shop") == 6
+    assert shop.run("stack", "rollback", "shop", "--to", "3") == 0
+    assert shop.version_of("web") == "3"
+
+
+@pytest.mark.parametrize("bad", [{"web": "crash"}, {"migrate": "crash"}])
+def test_a_failed_deploy_returns_as_a_whole_and_exits_with_9(shop, bad):
+    shop.released(1)
+    assert shop.deploy(2, GOES_BACK, **bad) == 9, shop.err
+    assert "stack shop was rolled back to revision 1" in shop.err
+    assert [shop.version_of(name) for name in ("web", "worker")] == ["1", "1"]
+    assert shop.version_of("migrate") == ("1" if "migrate" in bad else "2")
+    shop.rest()
+    assert shop.outcomes == ["succeeded", "rolled_back", "succeeded"]
+
+
+def test_the_key_in_the_file_works_without_a_client_also_for_a_new_service(shop):
+    shop.released(1)
+    top, mail = "x-meshswarm: {rollback_on_failure: true}", f"mail: {{{PROCESS}, command: [crash]}}"
+    assert shop.deploy(2, "-d", top=top, more=mail) == 0, shop.err
+    shop.rest(60)
+    assert shop.outcomes == ["succeeded", "rolled_back", "succeeded"]
+    assert shop.client.view.service_named("shop_mail") is None
+
+
+def test_without_the_option_a_failed_deploy_stays(shop):
+    shop.released(1)
+    assert shop.deploy(2, web="crash") == 1
+    shop.rest(2)
+    assert shop.outcomes == ["succeeded", "failed"]
+    assert shop.run("stack", "rollback", "shop") == 0, shop.err
+    assert shop.version_of("web") == "1"
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    "command", [("stack", "rollback", "shop"), ("service", "rollback", "shop_web")]
+)
+def test_a_rollback_asks_before_it_brings_back_a_secret(shop, monkeypatch, command):
+    shop.released(1)
+    shop.released(2, key="two")
+    for answer, code, version in (("n\n", 1, "2"), ("y\n", 0, "1")):
+        monkeypatch.setattr("sys.stdin", Terminal(answer))
+        assert shop.run(*command) == code
+        assert "brings back the replaced secret shop_key" in shop.err
+        assert shop.version_of("web") == version
+
+
+def test_without_a_terminal_a_stack_needs_yes_and_a_service_warns(shop):
+    shop.released(1)
+    first = shop.client.view.secrets["shop_key"].digest
+    shop.released(2, key="two")
+    assert shop.run("stack", "rollback", "shop") == 6
+    assert shop.run("service", "rollback", "shop_web") == 0
+    assert "warning: this rollback brings back the replaced secret shop_key" in shop.err
+    assert shop.run("stack", "rollback", "shop", "--yes") == 0
+    assert shop.client.view.file(FileKind.SECRET, "shop_key").digest == first
+
+
+def test_the_cluster_never_brings_back_a_secret_that_was_replaced_before_the_deploy(shop):
+    shop.released(1)
+    (shop.folder / "new.txt").write_text("two")
+    assert shop.run("secret", "update", "shop_key", str(shop.folder / "new.txt")) == 0, shop.err
+    assert shop.deploy(2, GOES_BACK, key="two", web="crash") == 1
+    assert "revision 1 would bring back the replaced shop_key" in shop.err
+
+
+@pytest.mark.parametrize("other", ["stack", "config"])
+def test_of_two_deploys_at_once_one_is_told_to_try_again(shop, monkeypatch, other):
+    shop.released(1)
+    propose = shop.client.propose
+
+    async def overtaken(command):
+        if isinstance(command, PutStack):
+            config = PutConfig(name="shop_page", data=b"of the other deploy")
+            stack = evolve(command, spec=evolve(command.spec, jobs=()))
+            shop.client.view = then(shop.client.view, stack if other == "stack" else config)
+        return await propose(command)
+
+    monkeypatch.setattr(shop.client, "propose", overtaken)
+    assert shop.deploy(2) == 6
+    assert "try again" in shop.err
+
+
+def test_a_cluster_with_an_older_manager_deploys_without_revisions(shop):
+    view = shop.client.view
+    node = view.find_node("n1")
+    node = evolve(node, description=evolve(node.description, meshswarm_version="0.3.0"))
+    shop.client.view = evolve(view, nodes=view.nodes.set(node.id, node))
+    assert shop.deploy(1, "-d", GOES_BACK) == 0
+    assert "n1 still runs meshswarm 0.3.0" in shop.err
+    [put] = [one for one in shop.client.proposed if isinstance(one, PutStack)]
+    assert put == PutStack(spec=put.spec)
+    assert shop.outcomes == []
