@@ -10,6 +10,7 @@ from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.runtimes.interface import DataGone, Runtime, RuntimeFailure
 from meshswarm.agent.task_record import (
     Failure,
+    Fetch,
     Held,
     HeldState,
     Place,
@@ -28,6 +29,7 @@ log = logging.getLogger(__name__)
 
 _FAULTS: dict[type[Step], Reason] = {
     Place: Reason.MOUNT_FAILED,
+    Fetch: Reason.PULL_FAILED,
     Prepare: Reason.CREATE_FAILED,
     Start: Reason.START_FAILED,
     Stop: Reason.STOP_FAILED,
@@ -62,6 +64,8 @@ class StepRunner:
             match step:
                 case Place(assignment=assignment):
                     await self._place(runtime, assignment)
+                case Fetch(assignment=assignment):
+                    await runtime.fetch(assignment)
                 case Prepare(assignment=assignment):
                     await self._prepare(runtime, assignment)
                 case Start():

@@ -6,8 +6,8 @@ returns one step. The caller carries it out, notes the result with `after`, and 
 
 - assigned(records, change) -> records: a manager sent assignments
 - seen(record, held) -> record: the runtime holds something else now
-- next_step(record, records, now) -> Step: Place | Prepare | Start | Stop | Remove | Report | Wait |
-  Forget
+- next_step(record, records, now) -> Step: Place | Fetch | Prepare | Start | Stop | Remove |
+  Report | Wait | Forget
 - after(record, step, result, now) -> record: a step was carried out
 
 *Invariants:*
@@ -28,6 +28,7 @@ from attrs import evolve
 from meshswarm.agent import start_steps, statuses
 from meshswarm.agent.task_record import (
     Failure,
+    Fetch,
     Forget,
     Held,
     HeldState,
@@ -150,6 +151,8 @@ def after(record: TaskRecord, step: Step, result: Held | Failure | None, now_ms:
             return evolve(record, status=status)
         case Place(assignment=assignment):
             return evolve(record, files=assignment.spec.files)
+        case Fetch():
+            return evolve(record, status=start_steps.fetched(record, now_ms))
         case Prepare() | Start():
             return seen(record, result)
         case Stop(kill=True):
@@ -163,8 +166,7 @@ def after(record: TaskRecord, step: Step, result: Held | Failure | None, now_ms:
             return evolve(record, stopping=stopping)
         case Remove():
             return evolve(record, held=None)
-        case Wait() | Forget():
-            return record
+    return record
 
 
 # --- decisions ----------------------------------------------------------------------------------
@@ -340,7 +342,7 @@ def _after_failure(record: TaskRecord, step: Step, failure: Failure, now_ms: int
     )
     hopeless &= not failure.waits_for_user
     is_running = record.status.state is TaskState.RUNNING
-    if isinstance(step, Place | Prepare | Start) and hopeless and not is_running:
+    if isinstance(step, Place | Fetch | Prepare | Start) and hopeless and not is_running:
         rejected = statuses.terminal(
             record, TaskState.REJECTED, failure.reason, message, record.held, now_ms
         )

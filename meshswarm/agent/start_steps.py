@@ -7,6 +7,7 @@ from attrs import evolve
 
 from meshswarm.agent import statuses
 from meshswarm.agent.task_record import (
+    Fetch,
     HeldState,
     Place,
     Prepare,
@@ -61,6 +62,9 @@ def _prepare(record: TaskRecord, records: Records, now_ms: int) -> Step:
         return Wait(until_ms=_due_ms(record))
     if record.status.state < TaskState.PREPARING:
         return Report(status=TaskStatus(state=TaskState.PREPARING, since_ms=now_ms))
+    if record.assignment.task.desired is DesiredState.FETCHED:
+        is_done = record.status.state >= TaskState.READY
+        return _place(record) or (Wait() if is_done else Fetch(assignment=record.assignment))
     reason, message = _lacks_container(record, records)
     status = evolve(record.status, reason=reason, message=message)
     if status != record.status and Reason.WAITS_FOR_DEPENDENCY in (reason, record.status.reason):
@@ -68,6 +72,18 @@ def _prepare(record: TaskRecord, records: Records, now_ms: int) -> Step:
     if reason is not Reason.NONE:
         return Wait()
     return _place(record) or Prepare(assignment=record.assignment)
+
+
+def fetched(record: TaskRecord, now_ms: int) -> TaskStatus:
+    """Return the status of a task whose images and files are on this node."""
+    if record.status.state >= TaskState.READY:
+        return record.status
+    return TaskStatus(
+        state=TaskState.READY,
+        reason=Reason.WAITS_FOR_PREDECESSOR,
+        message="it has its image, and starts once the task that it replaces has stopped",
+        since_ms=now_ms,
+    )
 
 
 def _lacks_container(record: TaskRecord, records: Records) -> tuple[Reason, str]:
@@ -117,7 +133,7 @@ def _start(record: TaskRecord, records: Records, now_ms: int) -> Step:
 def _held_back(record: TaskRecord, records: Records) -> tuple[Reason, str] | None:
     """Return why a prepared task must not start yet; None if it may."""
     assert record.assignment is not None
-    if record.assignment.task.desired is DesiredState.READY:
+    if record.assignment.task.desired < DesiredState.RUNNING:
         return Reason.NONE, ""
     if predecessor := _running_predecessor(record, records):
         return Reason.WAITS_FOR_PREDECESSOR, f"it starts once {predecessor} has stopped"

@@ -28,6 +28,7 @@ from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.task_record import (
     Failure,
+    Fetch,
     Forget,
     Held,
     HeldState,
@@ -375,12 +376,12 @@ class Supervisor:
                         self._put(evolve(now, last_line=line))
                 case Report():
                     self._put(plan.after(record, step, None, self._now_ms()))
-                case Place() | Prepare() | Start() | Stop() | Remove():
+                case Place() | Fetch() | Prepare() | Start() | Stop() | Remove():
                     await self._carry_out(record, step, attended)
 
     async def _carry_out(self, record: TaskRecord, step: Step, attended: Attended) -> None:
         task_id, began_ms = record.task_id, self._now_ms()
-        if isinstance(step, Place | Prepare):
+        if isinstance(step, Place | Fetch | Prepare):
             async with asyncio.TaskGroup() as group:
                 preparing = group.create_task(
                     self._performer.perform(record, step), name=f"prepare {task_id}"

@@ -239,6 +239,13 @@ Records = Mapping[TaskId, TaskRecord]
 
 
 @frozen(kw_only=True)
+class Fetch:
+    """Get the task's images, and create nothing."""
+
+    assignment: Assignment
+
+
+@frozen(kw_only=True)
 class Prepare:
     """Prepare the start: pull the image and create the container."""
 
@@ -290,7 +297,7 @@ class Forget:
     """Drop the task's record, since nothing of the task is left here."""
 
 
-Step = Place | Prepare | Start | Stop | Remove | Report | Wait | Forget
+Step = Place | Fetch | Prepare | Start | Stop | Remove | Report | Wait | Forget
 
 
 @frozen(kw_only=True)

@@ -1,6 +1,8 @@
 """Collect one pass's commands, and apply each to a copy of the view as soon as it is decided."""
 
-from collections.abc import Collection, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager
+from functools import cached_property
 
 from attrs import evolve
 from immutables import Map
@@ -38,6 +40,7 @@ from meshswarm.store.commands import (
 from meshswarm.store.handlers.placements import place_tasks
 from meshswarm.store.topics.jobs import DecideFire
 from meshswarm.store.transaction import Transaction
+from meshswarm.store.versions import WITH_PREFETCH, is_earlier
 from meshswarm.store.view import Key, Table, View
 
 MAX_COMMANDS = 500
@@ -106,6 +109,7 @@ class PassState:
         self._ready_in: Map[NodeId, Node] | None = None
         self._ready: dict[RuntimeKind, list[Node]] = {}
         self._held: dict[NodeId, dict[TaskId, More]] = {}
+        self._as_stopping: Mapping[TaskId, Task] = {}
 
     @property
     def view(self) -> View:
@@ -116,6 +120,11 @@ class PassState:
     def changed(self) -> frozenset[Key]:
         """Return the rows that the commands have changed."""
         return frozenset(self._transaction.changed)
+
+    @cached_property
+    def all_nodes_fetch(self) -> bool:
+        """Return whether all nodes run a release that knows `DesiredState.FETCHED`."""
+        return not any(is_earlier(node, WITH_PREFETCH) for node in self.before.nodes.values())
 
     @property
     def volume_users(self) -> VolumeUsers:
@@ -281,7 +290,25 @@ class PassState:
             load = load_of(self.view, node_id, without=task_ids)
             for more in self.held_on(node_id):
                 load = load.plus(more)
+            return load
+        for task_id in task_ids:
+            if (task := self._as_stopping.get(task_id)) is not None and task.node_id == node_id:
+                load = load.with_one_stopping(task.service_name, -1)
         return load
+
+    @contextmanager
+    def as_stopping(self, tasks: Collection[Task]) -> Iterator[None]:
+        """Count these running tasks as stopping in all loads, while successors are placed."""
+        placed = [(task.node_id, task) for task in tasks if task.node_id is not None]
+        for node_id, task in placed:
+            self.loads[node_id] = self.load_of(node_id).with_one_stopping(task.service_name)
+        self._as_stopping = {task.id: task for task in tasks}
+        try:
+            yield
+        finally:
+            self._as_stopping = {}
+            for node_id, _ in placed:
+                self.loads.pop(node_id, None)
 
     def slots_of(self, service_id: ServiceId) -> ServiceSlots:
         """Return the service's slots as they are now."""

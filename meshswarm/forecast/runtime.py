@@ -77,6 +77,12 @@ class SimRuntime(FakeRuntime):
         if not self._host.returns_at_once:
             await self._take_half()
 
+    async def fetch(self, assignment: Assignment) -> None:
+        """Get the task's image."""
+        await self._take_half()
+        await self._host.runtime.fetch(assignment)
+        await self._return()
+
     async def prepare(self, assignment: Assignment) -> Held:
         """Create the task's container."""
         await self._take_half()

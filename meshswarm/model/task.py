@@ -27,7 +27,7 @@ class TaskState(IntEnum):
     PREPARING = 256
     """The agent pulls the image and creates the container."""
     READY = 320
-    """The container is created and waits until `desired` is RUNNING."""
+    """The task has come as far as `desired` allows, and waits until that is RUNNING."""
     STARTING = 384
     RUNNING = 448
     COMPLETE = 512
@@ -55,6 +55,9 @@ class TaskState(IntEnum):
 class DesiredState(IntEnum):
     """How far the agent may take the task. The value only grows."""
 
+    FETCHED = 256
+    """Get the image, configs and secrets, and then report READY. The task's predecessor still runs,
+    so nothing is created that could touch its volumes or networks."""
     READY = 320
     """Pull the image and create the container, but do not start it yet."""
     RUNNING = 448
@@ -222,6 +225,11 @@ class Task:
     def is_live(self) -> bool:
         """Return whether the task is meant to run and has not ended."""
         return self.desired <= DesiredState.RUNNING and self.status.state < TaskState.COMPLETE
+
+    @property
+    def is_ahead(self) -> bool:
+        """Return whether the task only fetches what it needs, while its predecessor runs on."""
+        return self.desired is DesiredState.FETCHED and self.status.state < TaskState.COMPLETE
 
     @property
     def held_addresses(self) -> Mapping[str, str]:

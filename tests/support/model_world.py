@@ -118,7 +118,7 @@ class ModelWorld:
         moving: set[tuple[ServiceId, int, NodeId | None]] = set()
         for task in self.view.tasks.values():
             slot = (task.service_id, task.slot, None if task.slot else task.node_id)
-            live[slot] += task.is_live
+            live[slot] += task.is_live and not task.is_ahead
             moving.update([slot] if is_leaving(self.view, task) else [])
             started[slot] += TaskState.STARTING <= task.status.state <= TaskState.RUNNING
         self._moved = moving | {slot for slot in self._moved if started[slot] > 1}
@@ -134,7 +134,11 @@ class ModelWorld:
         """How many tasks may be live, or started, in a slot of this service."""
         service = self.view.services.get(slot[0])
         policies = (service.spec.update, service.spec.rollback) if service else ()
-        return 2 if any(p.order is UpdateOrder.START_FIRST for p in policies) else 1
+        return (
+            2
+            if any(p.order is UpdateOrder.START_FIRST or p.prefers_start_first for p in policies)
+            else 1
+        )
 
     # --- nodes and agents -----------------------------------------------------------------------
 

@@ -80,6 +80,6 @@ def waiting(view: View, names: Collection[str]) -> list[Task]:
         if service is not None
         for task in sorted(view.tasks_of(service.id), key=lambda task: (task.slot, task.id))
         if task.is_live
-        and task.desired is DesiredState.READY
+        and task.desired <= DesiredState.READY
         and task.not_before_ms > view.clock_ms
     ]

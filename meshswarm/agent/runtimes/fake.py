@@ -86,6 +86,10 @@ class FakeRuntime:
         self._raise("version", TaskId(""))
         return "fake"
 
+    async def fetch(self, assignment: Assignment) -> None:
+        """Fail if the task's images are meant to be missing."""
+        self._raise("fetch", assignment.task.id)
+
     async def prepare(self, assignment: Assignment) -> Held:
         """Put the task on the board as created."""
         task, spec = assignment.task, assignment.spec

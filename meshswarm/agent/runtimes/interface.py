@@ -223,6 +223,10 @@ class Runtime(Protocol):
         """Return the runtime's version; raise RUNTIME_UNAVAILABLE if it does not answer."""
         ...
 
+    async def fetch(self, assignment: Assignment) -> None:
+        """Get the task's images, so that `prepare` needs no download. Create nothing else."""
+        ...
+
     async def prepare(self, assignment: Assignment) -> Held:
         """Prepare the task's start: image, container or directory, volumes.
 

@@ -28,7 +28,7 @@ STATES = {state: state.label for state in TaskState} | {TaskState.LOST: "orphane
 DESIRED_STATES = (*STATES.values(), "allocated", "remove")
 """The values that the filter `desired-state` accepts."""
 
-_DESIRED = {state: state.label for state in DesiredState}
+_DESIRED = {state: state.label for state in DesiredState} | {DesiredState.FETCHED: "ready"}
 _ERRORS = frozenset({TaskState.FAILED, TaskState.REJECTED, TaskState.LOST})
 _WELL = (Health.NONE, Health.HEALTHY)
 _REACHED = (Standing.SERVING, Standing.SILENT)

@@ -31,6 +31,7 @@ from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.placements import devices_of, placement_of
+from meshswarm.compose.convert.update_order import with_usual_order
 from meshswarm.compose.convert.written_paths import with_made_paths
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source import dotenv
@@ -170,7 +171,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
     )
     spec = with_host_labels(with_autoscale(spec, own), own)
     _check_init_steps(section, spec)
-    return placeholders.with_labels(with_route(spec, own))
+    return with_usual_order(placeholders.with_labels(with_route(spec, own)), deploy)
 
 
 def _check_init_steps(section: Section, spec: ServiceSpec) -> None:

@@ -211,7 +211,10 @@ def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Re
         return _nothing_lives(view, service, slot)
     if (node := silent_node(view, task)) is not None:
         return Reason.NODE_DOWN, while_silent(view, node, task, now_ms)
-    if task.node_id is not None and task.desired is DesiredState.READY:
+    if task.node_id is not None and task.is_ahead and slot.surplus and not task.status.message:
+        old = slot.surplus[-1].name
+        return Reason.PULLING_IMAGE, f"gets its image and files, while {old} runs on"
+    if task.node_id is not None and task.desired <= DesiredState.READY:
         if slot.stopping:
             return Reason.WAITS_FOR_PREDECESSOR, f"waits until {slot.stopping[-1].name} has stopped"
         if task.not_before_ms > now_ms:

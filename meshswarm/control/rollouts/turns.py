@@ -6,6 +6,7 @@ revision that keeps failing leaves the other slots as they are. Broken slots com
 renewing them interrupts nothing.
 """
 
+import math
 from collections.abc import Sequence
 
 from attrs import frozen
@@ -26,6 +27,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.model.update_order import in_effect
 from meshswarm.store.view import View
 
 SETTLE_MS = 2_000
@@ -81,7 +83,8 @@ class Standing:
 def policy_of(view: View, service: Service) -> UpdatePolicy:
     """Return the policy of the present rollout: `rollback` if it goes back, else `update`."""
     rollout = view.rollouts.get(service.id)
-    return service.spec.rollback if rollout and rollout.phase.goes_back else service.spec.update
+    goes_back = rollout is not None and rollout.phase.goes_back
+    return in_effect(service.spec, service.spec.rollback if goes_back else service.spec.update)
 
 
 def key_of(slot: Slot) -> str:
@@ -160,6 +163,7 @@ def _rollout_turns(
         return []
     standing = standing_of(state, service, slots, counted)
     room = _room(state, service, rollout, standing)
+    spare = _spare(service, slots, standing)
     found: list[Turn] = []
     in_vain = 0
     for slot in standing.outdated:
@@ -168,14 +172,30 @@ def _rollout_turns(
         working = slot.live if slot.live is not None and slot.live.is_healthy else None
         if working is not None and not state.may_replace(working):
             continue
-        if obstacle(state, service, slot):
+        start_first, against = _order_and_obstacle(state, service, slot)
+        if against:
             in_vain += 1
             continue
         if working is not None:
+            if not start_first and spare < 1:
+                break
+            spare -= not start_first
             state.replaced.add(working.id)
-        start_first = starts_first(state.view, service, slot)
         found.append(Turn(slot=slot, revision=service.revision, start_first=start_first))
     return found
+
+
+def _spare(service: Service, slots: Sequence[Slot], standing: Standing) -> float:
+    """Return how many serving tasks may stop. While added replicas start, the last one stays."""
+    if service.spec.mode.is_global or service.spec.task.anchor_service is not None:
+        return math.inf
+    is_growing = any(slot.latest is None for slot in slots) or any(
+        all(task.revision == service.revision for task in slot.tasks) for slot in standing.busy
+    )
+    if not is_growing:
+        return math.inf
+    serving = sum(slot.live is not None and slot.live.is_healthy for slot in standing.outdated)
+    return standing.all_well + standing.more_outdated + serving - 1
 
 
 def _room(state: PassState, service: Service, rollout: Rollout | None, standing: Standing) -> int:
@@ -198,11 +218,15 @@ def starts_first(view: View, service: Service, slot: Slot) -> bool:
 
     It does not if the old task is unhealthy, or if both would use the same volume or path.
     """
-    if policy_of(view, service).order is UpdateOrder.STOP_FIRST or slot.live is None:
+    policy = policy_of(view, service)
+    if policy.order is UpdateOrder.STOP_FIRST or slot.live is None:
         return False
     old, new, live = view.spec_of(slot.live).task, service.spec.task, slot.live
     if not live.is_healthy or live.status.has_unnamed_volumes:
         return False
+    has_subnets = any(use.ipam for use in (*old.networks, *new.networks))
+    if policy.prefers_start_first and has_subnets and old.networks != new.networks:
+        return False  # an engine may be unable to have the old and the new network at once
     if set(data_paths(service.spec, old)) & set(data_paths(service.spec, new)):
         return False
     return not shares_volume(old, new, service.spec.name, str(slot.number))
@@ -215,10 +239,26 @@ def obstacle(state: PassState, service: Service, slot: Slot) -> str:
     A slot without a healthy task has nothing to lose, so it may be renewed anyway; but a global
     service's slot must wait for its node.
     """
+    return _order_and_obstacle(state, service, slot)[1]
+
+
+def _order_and_obstacle(state: PassState, service: Service, slot: Slot) -> tuple[bool, str]:
+    """Return whether the slot starts first, and its `obstacle`.
+
+    A service that only prefers start-first stops first where no node has room for both tasks.
+    """
+    start_first = starts_first(state.view, service, slot)
+    against = _obstacle(state, service, slot, start_first)
+    if against and start_first and policy_of(state.view, service).prefers_start_first:
+        return False, _obstacle(state, service, slot, start_first=False)
+    return start_first, against
+
+
+def _obstacle(state: PassState, service: Service, slot: Slot, start_first: bool) -> str:
     works = slot.live is not None and slot.live.is_healthy
     if not works and slot.node_id is None:
         return ""
-    beside = slot.live if starts_first(state.view, service, slot) else None
+    beside = slot.live if start_first else None
     without = frozenset(task.id for task in slot.tasks if task is not beside)
     spec, name = service.spec.task, service.spec.name
     if spec.anchor_service is not None:

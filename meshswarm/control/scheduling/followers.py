@@ -77,7 +77,7 @@ def anchor_of(view: View, spec: TaskSpec, slot: int, node_id: NodeId | None) -> 
 def _rank(view: View, task: Task) -> tuple[bool, bool, int, str]:
     node = view.nodes.get(task.node_id or NodeId(""))
     is_drained = node is not None and node.availability is Availability.DRAIN
-    stays = not (task.leaves or is_drained)
+    stays = not (task.leaves or is_drained or task.is_ahead)
     return (stays, task.is_healthy, task.created_at_ms, task.id)
 
 

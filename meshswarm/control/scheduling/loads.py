@@ -109,9 +109,9 @@ class Load:
             devices=_rest(self.devices, part.devices),
         )
 
-    def with_one_stopping(self, name: str) -> "Load":
-        """Return the load after one of the named service's tasks was told to stop."""
-        return evolve(self, stopping=self.stopping.set(name, self.stopping.get(name, 0) + 1))
+    def with_one_stopping(self, name: str, times: int = 1) -> "Load":
+        """Return the load with one more stopping task of the named service; with -1, one less."""
+        return evolve(self, stopping=_sum(self.stopping, Map({name: 1}), times))
 
     def live_of(self, name: str) -> int:
         """Return how many tasks of the named service are there and not stopping."""

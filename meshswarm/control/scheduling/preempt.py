@@ -221,17 +221,20 @@ def _leaves_room(task: Task) -> bool:
     )
 
 
-def budget_of(view: View, service: Service) -> float:
+def budget_of(view: View, service: Service, *, with_handovers: bool = True) -> float:
     """Return how many more slots of the service may be left without a healthy task.
 
     Infinite if the service has no limit. A slot that has two healthy tasks during a move does not
-    make up for another slot.
+    make up for another slot. `with_handovers` counts a task as missing already if it will stop as
+    soon as its successor is fetched.
     """
     spec = service.spec
     if spec.max_unavailable is None and spec.max_unavailable_percent is None:
         return float("inf")
     tasks = [view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ())]
     work = {task.slot or task.node_id for task in tasks if task.is_live and task.is_healthy}
+    if with_handovers:
+        work -= {task.slot or task.node_id for task in tasks if task.is_ahead}
     wanted = _wanted(spec, tasks)
     return most_missing(spec, wanted) - max(0, wanted - len(work))
 

@@ -88,16 +88,28 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
         listed = recent_failures(tasks, revision, state.now_ms)
         return listed + finished.recent_failures(revision, state.now_ms)
 
-    for group in _groups(state, service, tasks, drafts):
-        failures = failures_of(group.revision)
-        members = _place_group(state, group, failures)
-        if members and group.home is not None and not group.home.is_firm:
-            group = evolve(group, members=members, home=None)
+    replaced = _about_to_stop(state, service, tasks, drafts)
+    with state.as_stopping(replaced):
+        for group in _groups(state, service, tasks, drafts, replaced):
+            failures = failures_of(group.revision)
             members = _place_group(state, group, failures)
-        left.append((group, members))
+            if members and group.home is not None and not group.home.is_firm:
+                group = evolve(group, members=members, home=None)
+                members = _place_group(state, group, failures)
+            left.append((group, members))
     for group, members in left:
         if members:
             _leave_waiting(state, group, members)
+
+
+def _about_to_stop(
+    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+) -> list[Task]:
+    """Return the service's tasks that stop as soon as their successors are fetched."""
+    numbers = {task.slot for task in tasks if task.is_ahead}
+    numbers |= {draft.slot for draft in drafts if draft.desired is DesiredState.FETCHED}
+    rows = state.slots_of(service.id).rows_of(sorted(numbers))
+    return [task for task in rows if task.is_live and not task.is_ahead]
 
 
 def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -> list[Task]:
@@ -217,19 +229,25 @@ def home_of_task(state: PassState, task: Task) -> Home | None:
 
 
 def _groups(
-    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+    state: PassState,
+    service: Service,
+    tasks: Sequence[Task],
+    drafts: Sequence[CreateTask],
+    replaced: Sequence[Task] = (),
 ) -> list[Group]:
     """Return the waiting and drafted tasks in groups, in the order in which to place them."""
     stopping: dict[int, list[TaskId]] = {}
     waiting: list[Task] = []
+    going = list(replaced)
     for task in tasks:
         if task.status.state >= TaskState.COMPLETE:
             continue
         if task.desired > DesiredState.RUNNING:
-            if task.ending is not Reason.PREEMPTED:
-                stopping.setdefault(task.slot, []).append(task.id)
+            going += [] if task.ending is Reason.PREEMPTED else [task]
         elif task.node_id is None:
             waiting.append(task)
+    for task in going:
+        stopping.setdefault(task.slot, []).append(task.id)
     members: dict[tuple[int, frozenset[TaskId], Home | None, frozenset[NodeId]], list[Waiting]]
     members = {}
     revisions = state.view.revisions[service.id]

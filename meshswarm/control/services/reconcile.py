@@ -27,6 +27,7 @@ from meshswarm.control.rollouts.turns import (
 from meshswarm.control.scheduling.beside import end_cut_off
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.services.dependencies import is_still_needed, unmet
+from meshswarm.control.services.handover import is_called_off, still_serving, waits_for_fetch
 from meshswarm.control.services.idle_slots import ServiceSlots
 from meshswarm.control.services.restart import Successor, successor
 from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
@@ -181,18 +182,19 @@ def _replicated(
 def _without_surplus(state: PassState, service: Service, slot: Slot) -> Slot:
     """Stop the slot's live tasks except for one, and return the slot after that.
 
-    With start-first the old task stays too, until the new one has proved itself. The task to keep
-    is chosen by its revision, which should be the current one, then by whether it may stay on its
-    node, then by its health. So a rollback, or a move that is called off, stops the new task and
-    leaves the old one alone.
+    With start-first the old task stays too, until the new one has proved itself; with stop-first,
+    until the new one is fetched. The task to keep is chosen by its revision, which should be the
+    current one, then by whether it may stay on its node, then by its health. So a rollback, or a
+    move that is called off, stops the new task and leaves the old one alone.
     """
     live = [task for task in slot.tasks if task.is_live]
     if len(live) < 2:
         return slot
-    left = [task for task in live if task.revision == service.revision] or live
+    left = [task for task in live if not is_called_off(state.view, service, task, live)]
+    left = [task for task in left if task.revision == service.revision] or left
     left = [task for task in left if not is_leaving(state.view, task)] or left
-    kept = ([task for task in left if task.is_healthy] or left)[-1]
-    beside = _beside(state, service, kept, live)
+    kept = max(reversed(left), key=lambda task: (task.is_healthy, not task.is_ahead))
+    beside = (still_serving if kept.is_ahead else _beside)(state, service, kept, live)
     for task in live:
         if task is not kept and task is not beside:
             state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
@@ -230,26 +232,32 @@ def _renew(state: PassState, service: Service, turn: Turn) -> CreateTask | None:
     while."""
     if turn.start_first:
         return _add(state, service, turn)
-    live = turn.slot.live
+    live, spec = turn.slot.live, state.view.revisions[service.id][turn.revision].task
+    is_last = live is not None and live.revision == turn.revision
+    is_last &= spec.restart.condition is RestartCondition.NONE
+    if not is_last and (serving := waits_for_fetch(state, turn.slot, spec)) is not None:
+        return _add(state, service, turn, replaces=serving)
     if live is not None:
         state.do(SetDesired(task_id=live.id, desired=DesiredState.SHUTDOWN))
-        condition = state.view.spec_of(live).task.restart.condition
-        if live.revision == turn.revision and condition is RestartCondition.NONE:
-            return None
+    if is_last:
+        return None
     now = [state.view.tasks[task.id] for task in turn.slot.tasks]
     slot = evolve(turn.slot, tasks=tuple(now))
     return draft(state, service, slot, Successor(revision=turn.revision))
 
 
-def _add(state: PassState, service: Service, turn: Turn) -> CreateTask | None:
+def _add(
+    state: PassState, service: Service, turn: Turn, replaces: Task | None = None
+) -> CreateTask | None:
     """Draft a task beside the slot's present one; after a failure, with the delay of a restart.
 
-    During a move the slot has two tasks already. The older one stops, and the new task waits for
-    that.
+    With `replaces`, the new task is only fetched while that task runs. During a move the slot has
+    two tasks already. One of them stops, and the new task waits for that.
     """
     slot = turn.slot
-    for task in slot.surplus:
-        state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
+    for task in slot.tasks:
+        if task.is_live and task is not (replaces or slot.live):
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
     slot = evolve(slot, tasks=tuple(state.view.tasks[task.id] for task in slot.tasks))
     since_ms = slot.live.created_at_ms if slot.live else 0
     before = [
@@ -262,4 +270,4 @@ def _add(state: PassState, service: Service, turn: Turn) -> CreateTask | None:
         tried = evolve(slot, tasks=tuple(before))
         restart = service.spec.task.restart
         following = successor(tried, restart, turn.revision, state.now_ms)
-    return None if following is None else draft(state, service, slot, following)
+    return None if following is None else draft(state, service, slot, following, replaces)

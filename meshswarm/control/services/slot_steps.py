@@ -10,7 +10,7 @@ from meshswarm.control.scheduling.followers import with_anchors
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.preempt import make_room
 from meshswarm.control.services.restart import Successor, restart_of, successor
-from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.services.slots import Slot, slots_of, without_trials
 from meshswarm.control.volumes.transfer_locks import locked_nodes
 from meshswarm.ids import NodeId, TaskId, digest_id
 from meshswarm.model.node import Availability, Node
@@ -104,12 +104,19 @@ def remove(state: PassState, slots: Iterable[Slot]) -> None:
 
 def keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
     """Let the slot's task start when it may, or draft the task that replaces it."""
-    live, latest = slot.live, slot.latest
+    live = slot.live
     if live is None:
+        rollout = state.view.rollouts.get(service.id)
+        tried = without_trials(slot) if rollout and rollout.phase.is_paused else slot
+        latest = tried.latest
         spec = state.view.spec_of(latest).task if latest else service.spec.task
-        following = successor(slot, restart_of(service, spec), service.revision, state.now_ms)
+        following = successor(tried, restart_of(service, spec), service.revision, state.now_ms)
         return None if following is None else draft(state, service, slot, following)
-    if live.desired < DesiredState.RUNNING and not slot.stopping:
+    if live.is_ahead and slot.surplus:
+        return None
+    if live.is_ahead and slot.stopping:
+        state.do(SetDesired(task_id=live.id, desired=DesiredState.READY))
+    elif live.desired < DesiredState.RUNNING and not slot.stopping:
         if live.not_before_ms > state.now_ms:
             state.look_again(service.id, live.not_before_ms)
         else:
@@ -131,12 +138,17 @@ def end_delays(state: PassState, service: Service) -> None:
 
 
 def draft(
-    state: PassState, service: Service, slot: Slot, following: Successor
+    state: PassState,
+    service: Service,
+    slot: Slot,
+    following: Successor,
+    replaces: Task | None = None,
 ) -> CreateTask | None:
     """Return the slot's next task; None if the task must be on a certain node and that node does
     not take it.
 
-    The scheduler chooses the node, except for global services and followers.
+    The scheduler chooses the node, except for global services and followers. `replaces` is a task
+    that runs on until the new one is fetched, and then leaves its resources to it.
     """
     view, before = state.view, slot.stopping
     latest = slot.latest.id if slot.latest else ""
@@ -146,6 +158,7 @@ def draft(
     devices: tuple[DeviceGrant, ...] = ()
     spec, node_id, anchor = view.revisions[service.id][following.revision].task, slot.node_id, None
     leaving = [task.id for task in before if task.ending is not Reason.PREEMPTED]
+    leaving += [replaces.id] if replaces else []
     if spec.anchor_service is not None:
         beside = place_beside(state, service, slot, spec, leaving)
         if beside.node is None or beside.against:
@@ -167,6 +180,7 @@ def draft(
     if before and not message:
         reason = Reason.WAITS_FOR_PREDECESSOR
         message = f"waits until {before[-1].name} has stopped"
+    desired = DesiredState.READY if message else DesiredState.RUNNING
     return CreateTask(
         task_id=task_id,
         service_id=service.id,
@@ -175,7 +189,7 @@ def draft(
         revision=following.revision,
         node_id=node_id,
         network_task=anchor.id if anchor else None,
-        desired=DesiredState.READY if message else DesiredState.RUNNING,
+        desired=DesiredState.FETCHED if replaces else desired,
         attempt=following.attempt,
         not_before_ms=following.not_before_ms,
         reason=reason,

@@ -3,7 +3,7 @@ ended."""
 
 from collections.abc import Iterable
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
@@ -79,6 +79,24 @@ def is_outdated(slot: Slot, service: Service) -> bool:
     service."""
     task = slot.live or slot.latest
     return task is not None and task.revision != service.revision
+
+
+def without_trials(slot: Slot) -> Slot:
+    """Return the slot without the tasks of another revision that its last working task outlived.
+
+    They were tried beside that task, and failed. So the slot continues with the revision that
+    worked, if the task crashes or its host reboots while the rollout is paused.
+    """
+    latest = slot.latest
+    if latest is None or len(slot.tasks) == 1 or not latest.status.state.is_terminal:
+        return slot
+    for count in range(len(slot.tasks) - 1, 0, -1):
+        task = slot.tasks[count - 1]
+        if task.revision != latest.revision:
+            has_run = task.status.started_at_ms is not None and task.desired is DesiredState.RUNNING
+            if has_run and task.version > latest.version and task.status.state.is_terminal:
+                return evolve(slot, tasks=slot.tasks[:count])
+    return slot
 
 
 def _age(task: Task) -> tuple[int, bool, int, int, str]:

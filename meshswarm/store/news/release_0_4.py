@@ -1,6 +1,7 @@
 """List the additions of release 0.4, topic by topic."""
 
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
+from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -8,6 +9,7 @@ from meshswarm.model.stack_revision import (
     RevisionOutcome,
     StackRevision,
 )
+from meshswarm.model.task import DesiredState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PutStack
 from meshswarm.store.news.news import News
@@ -19,6 +21,10 @@ from meshswarm.store.view import Table
 
 NEWS = News()
 NEWS |= News(attributes={ImageName: frozenset({"sources"}), NameImage: frozenset({"sources"})})
+NEWS |= News(
+    attributes={UpdatePolicy: frozenset({"prefers_start_first"})},
+    members={DesiredState: frozenset({"FETCHED"})},
+)
 NEWS |= News(classes=frozenset({BindPaths}))
 NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))
 

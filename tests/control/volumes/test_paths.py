@@ -193,7 +193,8 @@ def test_the_path_of_a_running_task_is_forgotten_only_by_force(hosts):
 def test_data_that_begins_anew_after_a_forget_binds_its_slot(hosts, db, name, more):
     hosts.deploy(LOCAL, db=db + more)
     movable = hosts.movable
-    hosts.movable = lambda: [task for task in movable() if not task.is_live]  # the data is gone
+    # The data is gone, so the new task gets no further than its image.
+    hosts.movable = lambda: [task for task in movable() if task.is_ahead or not task.is_live]
     hosts.deploy(LOCAL, db=f"{db}{more}, user: nobody")
     node_id = assignment(hosts).task.node_id
     assert hosts.propose(ForgetVolumes(node_id=node_id, names=(name,))).error is None

@@ -107,8 +107,11 @@ def _goes_forward(old: Task, new: Task) -> None:
 
 
 def _places(tasks: Iterable[Task]) -> Counter[tuple[int, str]]:
-    """Return the number of live tasks of each slot. For a global service each node is a slot."""
-    live = (task for task in tasks if task.is_live)
+    """Return the number of live tasks of each slot. For a global service each node is a slot.
+
+    A task that only fetches its image does not count, since it cannot start.
+    """
+    live = (task for task in tasks if task.is_live and not task.is_ahead)
     return Counter((task.slot, "" if task.slot else task.node_id or "") for task in live)
 
 

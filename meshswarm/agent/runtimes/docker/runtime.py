@@ -189,6 +189,15 @@ class DockerRuntime:
         """List our containers, and inspect those that differ from the board."""
         await self.watch.refresh()
 
+    async def fetch(self, assignment: Assignment) -> None:
+        """Get the images of the task and of its `pre_start` steps."""
+        if not assignment.spec.image:
+            raise RuntimeFailure(Reason.IMAGE_NOT_FOUND, "it names no image")
+        steps = (spec_of(assignment.spec, step) for step in steps_of(assignment))
+        for spec in (assignment.spec, *steps):
+            named = filled(evolve(assignment, spec=spec), self._node_id, self._node_name)
+            await self.pinned.obtain(named.spec, self._report(assignment))
+
     async def prepare(self, assignment: Assignment) -> Held:
         """Pull the image if it is missing, and create the task's container."""
         wanted = assignment

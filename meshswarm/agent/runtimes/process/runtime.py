@@ -132,6 +132,9 @@ class ProcessRuntime:
             if held.task_id not in known and not self._host.dir(held.task_id).path.exists():
                 self.board.drop(held.task_id)
 
+    async def fetch(self, assignment: Assignment) -> None:
+        """Do nothing, since a plain process has no image."""
+
     async def prepare(self, assignment: Assignment) -> Held:
         """Check that the task can run here, and create its directory."""
         calls = self._calls if assignment.spec.user else self._preparing  # look-ups may be slow

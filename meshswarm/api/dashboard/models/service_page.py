@@ -29,6 +29,7 @@ from meshswarm.api.dashboard.models.words import (
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.why import summary_of
+from meshswarm.control.rollouts.turns import policy_of
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
@@ -248,7 +249,7 @@ def _progress(view: View, service: Service, replicas: Sequence[Replica]) -> Prog
     return Progress(
         done=sum(kind == "done" for kind, _ in steps),
         total=len(steps),
-        policy=_policy(service.spec.rollback if rollout.phase.goes_back else service.spec.update),
+        policy=_policy(policy_of(view, service)),
         steps=steps if len(steps) <= MAX_STEPS else (),
     )
 
