@@ -98,7 +98,7 @@ class Host:
         return NodeDescription(
             hostname=self.id,
             resources=Resources(nano_cpus=4 * 10**9, memory_bytes=8 << 30),
-            runtimes=(RuntimeKind.PROCESS,),
+            runtimes=tuple(RuntimeKind),
             meshswarm_version=__version__,
         )
 

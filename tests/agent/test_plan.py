@@ -43,6 +43,17 @@ def test_desired_ready_prepares_only_and_the_word_starts_it() -> None:
     assert ["starting", "Start", "running"] == toy.did()[3:]
 
 
+def test_desired_fetched_gets_the_image_and_creates_nothing() -> None:
+    toy = Toy()
+    toy.tell(full(assignment(desired=DesiredState.FETCHED)))
+    toy.settle()
+    assert ["preparing", "Fetch"] == toy.did()
+    assert (TaskState.READY, None) == (toy.status().state, toy.records[T1].held)
+    toy.tell(upsert(assignment()))
+    toy.settle()
+    assert ["Prepare", "starting", "Start", "running"] == toy.did()[2:]
+
+
 def test_what_runs_before_the_start_is_told_and_waited_for() -> None:
     toy = Toy()
     toy.tell(full(assignment(desired=DesiredState.READY)))

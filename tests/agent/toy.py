@@ -6,6 +6,7 @@ from meshswarm.agent import plan
 from meshswarm.agent.task_record import (
     Exit,
     Failure,
+    Fetch,
     Forget,
     Held,
     HeldState,
@@ -74,6 +75,8 @@ class Toy:
             case Prepare(assignment=a):
                 assert held is None
                 return remains(a.task.id, a.task.slot, a.task.fencing)
+            case Fetch():
+                return None
             case Start():
                 assert held is not None
                 assert held.state is HeldState.CREATED, "a task is started once"

@@ -175,7 +175,8 @@ class Scenario:
         has_check = self.behaviour.health is not Health.NONE and self.behaviour.exit is None
         check = HealthCheck(test=("CMD", "true")) if has_check else None
         task = TaskSpec(
-            runtime=RuntimeKind.PROCESS,
+            runtime=RuntimeKind.DOCKER,
+            image="shop",
             command=(version,),
             stop_grace_period_s=1.0,
             healthcheck=check,

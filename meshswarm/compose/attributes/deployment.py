@@ -175,7 +175,7 @@ ROLLOUT: Rows = (
     yes(
         "order",
         choice({order.value: order for order in UpdateOrder}),
-        "stop-first (default), or start-first: the old task runs until the new one is healthy",
+        "stop-first or start-first. By default a service with traffic and no data starts first",
     ),
 )
 
