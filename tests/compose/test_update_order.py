@@ -14,7 +14,7 @@ FIRST, LAST = UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST
     ("keys", "order"),
     [
         (PORT, FIRST),
-        ("x-meshswarm: {route: shop.example.org}", FIRST),
+        ("x-meshswarm: {http: {host: shop.example.org}}", FIRST),
         (f"{PORT}, volumes: ['/srv/web:/www:ro'], tmpfs: /tmp", FIRST),
         (f"{PORT}, deploy: {{update_config: {{parallelism: 2}}}}", FIRST),
         ("user: nobody", LAST),
