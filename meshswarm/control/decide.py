@@ -103,6 +103,7 @@ def _decided(
 ) -> Decision:
     """Make one attempt at the pass: run all its steps in order."""
     view = state.before
+    state.leads_since_ms = state.now_ms - liveness.leading_ms
     record_owners(state, dirty)
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)

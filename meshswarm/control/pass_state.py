@@ -7,6 +7,7 @@ from functools import cached_property
 from attrs import evolve
 from immutables import Map
 
+from meshswarm.control.nodes.liveness import ALWAYS_MS
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.filters import BY_RUNTIME, first_refusal
 from meshswarm.control.scheduling.loads import (
@@ -69,6 +70,8 @@ class PassState:
         replaceable: Set[TaskId] | None = None,
     ) -> None:
         self.now_ms = now_ms
+        self.leads_since_ms = -ALWAYS_MS
+        """When this manager became the leader."""
         self.commands: list[Simple] = []
         self.refused: list[str] = []
         self.is_full = False

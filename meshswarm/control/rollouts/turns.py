@@ -37,6 +37,12 @@ slow crash does not pass for success."""
 
 MAX_DOUBLINGS = 6
 
+ELECTION_MS = 15_000
+"""How long before a leader's start the reports of agents are assumed to have had no leader."""
+
+REPORTS_MS = 3_000
+"""How long a new leader waits for such reports. Agents repeat them at least every 2 s."""
+
 MAX_OBSTACLES = 100
 """How many slots are checked, at most, to find one whose new task has a node. Further slots would
 give the same result."""
@@ -312,10 +318,20 @@ def has_proved_itself(state: PassState, service: Service, task: Task) -> bool:
     at_ms = settles_at_ms(task, policy_of(state.view, service), state.now_ms)
     if at_ms is None:
         return False
+    at_ms = _confirmed_at_ms(state, at_ms)
     if at_ms > state.now_ms:
         state.look_again(service.id, at_ms)
         return False
     return True
+
+
+def _confirmed_at_ms(state: PassState, at_ms: int) -> int:
+    """Return when it is known that a task has lasted until `at_ms`.
+
+    While there was no leader, agents could not report a crash. They get time to do so now.
+    """
+    is_in_doubt = state.leads_since_ms - ELECTION_MS < at_ms
+    return max(at_ms, state.leads_since_ms + REPORTS_MS) if is_in_doubt else at_ms
 
 
 def settles_at_ms(task: Task, policy: UpdatePolicy, now_ms: int) -> int | None:
@@ -338,7 +354,9 @@ def is_settled(state: PassState, task: Task) -> bool:
     at_ms = settles_at_ms(task, policy, state.now_ms)
     began = max(task.status.since_ms, task.created_at_ms)
     watched_until_ms = began + round(1_000 * policy.monitor_s)
-    return at_ms is not None and max(at_ms, watched_until_ms) <= state.now_ms
+    if at_ms is None:
+        return False
+    return _confirmed_at_ms(state, max(at_ms, watched_until_ms)) <= state.now_ms
 
 
 def began_ms(task: Task, now_ms: int) -> int:
