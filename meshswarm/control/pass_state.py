@@ -60,6 +60,9 @@ class PassState:
     in place, so what was read from it holds only until the next command.
     """
 
+    leads_since_ms = -ALWAYS_MS
+    """When this manager became the leader. `decide` sets it."""
+
     def __init__(
         self,
         view: View,
@@ -70,8 +73,6 @@ class PassState:
         replaceable: Set[TaskId] | None = None,
     ) -> None:
         self.now_ms = now_ms
-        self.leads_since_ms = -ALWAYS_MS
-        """When this manager became the leader."""
         self.commands: list[Simple] = []
         self.refused: list[str] = []
         self.is_full = False
