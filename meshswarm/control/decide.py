@@ -25,6 +25,7 @@ from meshswarm.control.volumes.transfers import drive_transfers
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER
+from meshswarm.model.rollout import RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.store.commands import SetNodeState, Simple
 from meshswarm.store.view import Key, Table, View
@@ -215,7 +216,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
             case Table.VOLUME_TRANSFERS:
                 transfer = view.volume_transfers.get(key)
                 may_fit |= transfer is None or not transfer.phase.is_open
-    found |= _services_ordered_by(view, found, placed)
+    found |= _services_ordered_by(view, found, placed) | _services_stalled(view)
     may_fit |= _moves_groups(view, changed, placed)
     waiting = _services_waiting(view)
     if may_fit or claims_change:
@@ -252,6 +253,12 @@ def _services_ordered_by(
     for name in {*names, *(row.spec.name for row in rows)}:
         found |= set(view.dependents.get(name, ()))
     return found
+
+
+def _services_stalled(view: View) -> set[ServiceId]:
+    """Return the services whose rollouts have paused without progress. Any change may help them."""
+    stalled = (row for row in view.rollouts.values() if row.reason is RolloutReason.NO_PROGRESS)
+    return {row.service_id for row in stalled if row.phase.is_paused}
 
 
 def _services_staying(view: View) -> set[ServiceId]:

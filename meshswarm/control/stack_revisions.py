@@ -12,6 +12,7 @@ from attrs import frozen
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, key_of
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
+from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
@@ -206,7 +207,7 @@ def _is_done(state: PassState, service: Service, slot: Slot) -> bool:
     if task is None:
         has_completed = slot.latest is not None and slot.latest.status.state is TaskState.COMPLETE
         return has_completed and _is_over(state.view, service, slot)
-    if not task.is_healthy:
+    if not task.is_healthy or runs_to_its_end(state.view, service):
         return False
     if is_stable(state.view, service, slot, task, state.now_ms):
         return True

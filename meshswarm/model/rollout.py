@@ -59,6 +59,9 @@ class UpdatePolicy:
     ratio, for this long."""
     step: bool = False
     """Pause after every `parallelism` slots until a user resumes the rollout."""
+    trusts_health: bool = False
+    """Whether nobody waits for the end of `monitor_s` once a health check has passed a slot's first
+    task. It is set for a Compose file that names neither `monitor` nor `min_healthy`."""
 
 
 class RolloutPhase(Enum):
@@ -78,7 +81,7 @@ class RolloutPhase(Enum):
 
     @property
     def is_paused(self) -> bool:
-        """Return whether the rollout waits for a user."""
+        """Return whether the rollout renews no slots for now."""
         return self in (RolloutPhase.PAUSED, RolloutPhase.ROLLBACK_PAUSED)
 
     @property
@@ -141,9 +144,17 @@ class Rollout:
     """Slots that failed in this phase, sorted: their numbers, or the nodes of a global service."""
     slots_left: int | None = None
     """How many slots may still be renewed before a step-by-step rollout pauses; None for all."""
+    is_stable: bool = False
+    """Whether `revision` counts as stable before this rollback has ended, since a user chose it."""
     version: Version = Version(0)
 
     @property
     def is_under_way(self) -> bool:
         """Return whether the rollout has not ended: it is active or paused."""
         return self.phase.is_active or self.phase.is_paused
+
+    @property
+    def has_failed(self) -> bool:
+        """Return whether the rollout is paused for failed tasks or for a lack of progress."""
+        failures = (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
+        return self.phase.is_paused and self.reason in failures

@@ -91,6 +91,8 @@ class PauseRollout:
     """Replace no further slots of the service. Refused if no rollout is under way."""
 
     service_id: ServiceId
+    after_failure: bool = False
+    """Whether a pause for failures becomes the user's, so that it does not end by itself."""
 
 
 @frozen(kw_only=True)
@@ -108,6 +110,8 @@ class RollBackService:
 
     service_id: ServiceId
     revision: int | None = None
+    is_stable: bool = False
+    """Whether an update that fails returns to this revision, even before the rollback has ended."""
 
 
 @frozen(kw_only=True)

@@ -23,7 +23,7 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Node
+from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.commands import (
     Batch,
     Command,
@@ -67,6 +67,9 @@ WITH_FOLDERS = (0, 4)
 
 WITH_STACK_REVISIONS = (0, 4)
 """The first release in which stacks have revisions."""
+
+WITH_RECOVERY = (0, 4)
+"""The first release whose rollouts trust health checks, and end their pauses by themselves."""
 
 
 @cache
@@ -116,6 +119,12 @@ def behind(view: View, members: Iterable[NodeId], release: Version = RELEASE) ->
         if is_earlier(node, release):
             return Behind(name=node.name, version=node.description.meshswarm_version)
     return None
+
+
+def managers_know(view: View, release: Version) -> bool:
+    """Return whether no manager is known to run a release before `release`."""
+    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
+    return behind(view, managers, release) is None
 
 
 def is_earlier(node: Node, release: Version = RELEASE) -> bool:

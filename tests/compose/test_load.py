@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -187,7 +188,9 @@ def test_every_supported_attribute_reaches_the_model() -> None:
         environment={"HOME_PAGE": "/"},
         files={".env": "TAG=1.28\nHOME_PAGE=/ignored", "web.env": "A=from file\nMODE=dev\nUNSET=1"},
     )
-    assert FULL_SPEC == result.spec
+    usual = UpdatePolicy(trusts_health=True)
+    services = tuple(evolve(one, update=usual, rollback=usual) for one in FULL_SPEC.services)
+    assert evolve(FULL_SPEC, services=services) == result.spec
     assert () == result.warnings
 
 
@@ -453,7 +456,7 @@ def test_what_compose_has_no_words_for_of_rollouts_stands_under_our_key() -> Non
         step=True,
     )
     assert spec.rollback == UpdatePolicy(min_healthy_s=0.0)
-    assert service("command: x").update == UpdatePolicy()
+    assert service("command: x").update == UpdatePolicy(trusts_health=True)
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from meshswarm.errors import NotFound
 from meshswarm.model.network import ENCRYPTED, EndpointMode, NetworkUse
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.store.versions import WITH_RECOVERY, managers_know
 from meshswarm.store.view import View
 
 MOST_TOLD = 20
@@ -35,10 +36,14 @@ def fitted(view: View, spec: ServiceSpec) -> ServiceSpec:
 
     An external network that is encrypted or internal is marked so, since placement and published
     ports follow from the spec alone.
-    While a manager runs release 0.1, ports and names work as they do there.
+    While a manager runs release 0.1, ports and names work as they do there. While one runs a
+    release before 0.4, rollouts wait for `monitor` even after a health check has passed.
     """
     networks = tuple(_as_defined(view, use) for use in spec.task.networks)
     spec = evolve(spec, task=evolve(spec.task, networks=networks))
+    if not managers_know(view, WITH_RECOVERY):
+        update, back = (evolve(one, trusts_health=False) for one in (spec.update, spec.rollback))
+        spec = evolve(spec, update=update, rollback=back)
     return spec if earlier_manager(view) is None else _as_in_first_release(spec)
 
 

@@ -31,6 +31,7 @@ from meshswarm.store.commands import (
     ScaleService,
 )
 from meshswarm.store.lookups.stack_revisions import replaced_secrets
+from meshswarm.store.versions import WITH_RECOVERY, managers_know
 from meshswarm.store.view import Table, View
 
 Edit = Callable[[ServiceSpec], ServiceSpec]
@@ -142,14 +143,16 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
     last, number = view.rollouts.get(found.id), to
     if number is None and last is not None and not last.phase.goes_back:
         number = last.stable_revision if last.stable_revision != found.revision else None
-    return RollBackService(service_id=found.id, revision=number)
+    is_known = managers_know(view, WITH_RECOVERY)
+    return RollBackService(service_id=found.id, revision=number, is_stable=is_known)
 
 
 async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:
     """Pause the service's rollout. There is nothing to wait for."""
 
     def make(view: View) -> Command:
-        return PauseRollout(service_id=view.find_service(name).id)
+        is_known = managers_know(view, WITH_RECOVERY)
+        return PauseRollout(service_id=view.find_service(name).id, after_failure=is_known)
 
     return await change(client, make, wait_s=None, tell=tell)
 

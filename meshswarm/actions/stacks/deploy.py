@@ -34,7 +34,7 @@ from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_o
 from meshswarm.actions.stacks.prefetch import prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
-from meshswarm.actions.stacks.waiting_tasks import try_again
+from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -133,7 +133,7 @@ async def submit(
             note_project(after, spec.name, choices.project)
         tell(Applied(before=before, after=after))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
-        await try_again(client, unchanged & {service.name for service in spec.services}, tell)
+        await try_again(client, with_same_tasks(before, spec.services, unchanged), tell)
     return Submitted(
         spec=spec,
         effects=effects,

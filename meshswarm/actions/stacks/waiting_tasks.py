@@ -1,17 +1,26 @@
-"""End the restart delays of failed tasks after a deploy, or after a push of their image."""
+"""Try failed services again after a deploy, or after a push of their image."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
+
+from attrs import evolve
 
 from meshswarm.actions.events import Tell, info
 from meshswarm.actions.waiting.slots import slot_name
 from meshswarm.client import Client
-from meshswarm.errors import Denied, NotFound, Unavailable
+from meshswarm.control.rollouts.turns import policy_of
+from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.services.slots import Slot
+from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
 from meshswarm.formats.wording import count
 from meshswarm.model.image import familiar
+from meshswarm.model.job import RunPhase
 from meshswarm.model.registry import images_needed
-from meshswarm.model.task import DesiredState, Reason, Task
-from meshswarm.store.commands import RetryService
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.commands import RestartService, ResumeRollout, RetryService
+from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import Table, View
 
 MAX_TOLD = 5
@@ -20,13 +29,77 @@ MAX_TOLD = 5
 _WITHOUT_IMAGE = (Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED)
 
 
+def with_same_tasks(
+    before: View, specs: Iterable[ServiceSpec], unchanged: Collection[str]
+) -> set[str]:
+    """Return the services whose tasks a deploy leaves alone, even if it changes other settings."""
+    return {
+        spec.name
+        for spec in specs
+        if spec.name in unchanged
+        or ((old := before.service_named(spec.name)) and is_as_asked(spec.task, old.spec.task))
+    }
+
+
 async def try_again(client: Client, names: Collection[str], tell: Tell) -> None:
-    """Start the tasks of these services that wait after failures at once, since the cause of the
-    failures may be gone."""
+    """Give those of these services that have failed a new attempt.
+
+    Services that have failed for good run again, rollouts that failures have paused continue, and
+    tasks that wait after failures start at once.
+    """
     if not names:
         return
-    view = await client.read(Table.NODES, Table.SERVICES, Table.TASKS)
-    tasks = waiting(view, names)
+    view = await client.read(
+        Table.NODES, Table.SERVICES, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS, Table.RUNS
+    )
+    for name in sorted(names):
+        if (service := view.service_named(name)) is not None:
+            await _revive(client, view, service, tell)
+    await _end_delays(client, view, waiting(view, names), tell)
+
+
+async def _revive(client: Client, view: View, service: Service, tell: Tell) -> None:
+    """Run the service again or resume its rollout, if it has failed."""
+    name, rollout = service.spec.name, view.rollouts.get(service.id)
+    try:
+        if _has_failed_for_good(view, service):
+            await client.propose(RestartService(service_id=service.id))
+            tell(info(f"{name} failed before; it runs again now"))
+        elif rollout is not None and rollout.has_failed:
+            step = policy_of(view, service).step
+            await client.propose(ResumeRollout(service_id=service.id, step=step))
+            tell(info(f"the rollout of {name} was paused after a failure; it continues now"))
+    except (NotFound, Invalid) as error:  # the service is gone, or its rollout has ended meanwhile
+        tell(info(f"{name} is not tried again: {error.message}"))
+
+
+def _has_failed_for_good(view: View, service: Service) -> bool:
+    """Return whether only a new revision would start the service's failed slots again.
+
+    A new revision replaces all tasks. So it is not worth it while other slots run, unless their
+    rollout has failed. A rollout that a user has paused stays as it is.
+    """
+    if (run := view.runs.get(service.id)) is not None:
+        return run.phase is RunPhase.FAILED
+    slots, rollout = slots_wanted(view, service), view.rollouts.get(service.id)
+    if not any(_stays_failed(service, slot) for slot in slots):
+        return False
+    if rollout is not None and rollout.phase.is_paused:
+        return rollout.has_failed
+    return all(slot.live is None for slot in slots)
+
+
+def _stays_failed(service: Service, slot: Slot) -> bool:
+    """Return whether the slot's last task of the current revision has failed for good."""
+    tried = evolve(slot, tasks=tuple(one for one in slot.tasks if one.revision == service.revision))
+    if tried.latest is None or tried.live is not None or tried.stopping:
+        return False
+    is_over = stays_down(tried, restart_of(service, service.spec.task), service.revision)
+    return is_over is not None and tried.latest.status.state is not TaskState.COMPLETE
+
+
+async def _end_delays(client: Client, view: View, tasks: list[Task], tell: Tell) -> None:
+    """Start these waiting tasks at once."""
     for service_id in dict.fromkeys(task.service_id for task in tasks):
         try:
             await client.propose(RetryService(service_id=service_id))

@@ -1,9 +1,11 @@
 """Find out why a wait ends before its goal is reached, such as a paused or failed rollout. Pure."""
 
 from meshswarm.actions.waiting.slots import Goal, is_step_done, slot_name
+from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.errors import Conflict, MeshswarmError, RolledBack
 from meshswarm.model.job import RunPhase
-from meshswarm.model.rollout import RolloutPhase
+from meshswarm.model.rollout import Rollout, RolloutPhase
+from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import View
@@ -28,11 +30,7 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
         if goal.is_step and is_step_done(rollout):
             continue  # this service is done, and the wait continues for others
         if phase.is_paused:
-            way = f"the {'rollback' if phase.goes_back else 'rollout'} of {name}"
-            hint = f"meshswarm why {name}; then meshswarm service resume {name}"
-            if not phase.goes_back:
-                hint += f", or meshswarm service rollback {name}"
-            return MeshswarmError(f"{way} is paused: {said}", hint=hint)
+            return _paused(view, service, rollout)
         went_back = goal.is_restart and phase.goes_back
         if is_as_asked(wanted, service.spec.task) and not went_back:
             continue
@@ -45,6 +43,19 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
                 hint=f"meshswarm service inspect {name}",
             )
     return None
+
+
+def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
+    """Return the error for a paused rollout, with the commands that help."""
+    name, goes_back = service.spec.name, rollout.phase.goes_back
+    if rollout.has_failed and runs_to_its_end(view, service):
+        hint = f"{_where_to_look(view, name)}; the next deploy runs it again"
+        return MeshswarmError(f"{name} has not completed: {rollout.message}", hint=hint)
+    way = f"the {'rollback' if goes_back else 'rollout'} of {name}"
+    hint = f"meshswarm why {name}; then meshswarm service resume {name}"
+    if not goes_back:
+        hint += f", or meshswarm service rollback {name}"
+    return MeshswarmError(f"{way} is paused: {rollout.message}", hint=hint)
 
 
 def blamed(view: View, name: str) -> Task | None:

@@ -17,7 +17,7 @@ from meshswarm.control.rollouts.turns import began_ms, standing_of
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.followers import with_anchors
 from meshswarm.control.services.crash_loops import failures, is_stable, last_failure
-from meshswarm.control.services.dependencies import Unmet, unmet
+from meshswarm.control.services.dependencies import Unmet, runs_to_its_end, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
@@ -26,7 +26,7 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import RestartPolicy, Service, TaskSpec
-from meshswarm.model.task import Health, Reason, Task, TaskState
+from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.view import View
@@ -253,6 +253,7 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
     failed = f", {len(rollout.failed)} failed" if rollout.failed else ""
     is_new = phase.is_active and not rollout.well  # show the rollout's message only once
     said = f": {rollout.message}" if rollout.message and is_new else ""
+    held = unmet(view, service, for_rollout=True) if standing.outdated else None
     yield SlotProgress(
         name=service.spec.name,
         service=service.spec.name,
@@ -260,6 +261,7 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
         why=f"{rollout.well} of {len(slots)} slots have revision {rollout.revision} and are healthy"
         f"{failed}{said}",
         is_done=goal.is_step and is_step_done(rollout),
+        needs=held.needed if held else "",
     )
 
 
@@ -291,8 +293,10 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
         free = (n for n in count(1) if str(n) not in names)
         numbers = islice(free, max(0, service.spec.replicas - len(kept)))
         absent = [(str(number), Slot(number=number)) for number in numbers]
+    before = unmet(view, service, for_rollout=True)
     for slot, name in zip(kept, names, strict=True):
-        yield _slot(view, goal, service, f"{service.spec.name}.{name}", slot)
+        found = _slot(view, goal, service, f"{service.spec.name}.{name}", slot)
+        yield evolve(found, needs=before.needed) if before and found.state == OUTDATED else found
     blocked = unmet(view, service) if absent else None
     for name, slot in absent:
         yield _absent(view, service, f"{service.spec.name}.{name}", slot, blocked)
@@ -345,7 +349,8 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
     is_over = live is None and stays_down(slot, _policy(view, service, newest), service.revision)
     has_completed = newest.status.state is TaskState.COMPLETE
     others = [task for task in (*slot.stopping, *slot.surplus) if task is not newest]
-    runs = is_current and newest.is_healthy and not others and not service.spec.mode.is_job
+    must_complete = service.spec.mode.is_job or runs_to_its_end(view, service)
+    runs = is_current and newest.is_healthy and not others and not must_complete
     now_ms = max(goal.now_ms, view.clock_ms)
     is_watched = runs and not is_stable(view, service, slot, newest, now_ms)
     found = SlotProgress(
@@ -369,7 +374,7 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
         return evolve(
             found, state="waiting", why=why, is_done=False, is_watched=False, is_passing=False
         )
-    if found.is_done or not is_current:
+    if found.is_done or not is_current or _is_retried(service, newest):
         return found
     if live is None and (beside := next_beside(view, service, slot)) and beside.against:
         return evolve(
@@ -381,6 +386,12 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
             is_passing=False,
         )
     return _after_failures(view, slot, found)
+
+
+def _is_retried(service: Service, task: Task) -> bool:
+    """Return whether a user has ended the task's restart delay, so earlier failures are past."""
+    is_held = task.is_live and task.desired is DesiredState.READY
+    return is_held and task.created_at_ms <= service.retried_at_ms < task.not_before_ms
 
 
 def _policy(view: View, service: Service, task: Task) -> RestartPolicy:

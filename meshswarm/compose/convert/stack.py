@@ -431,8 +431,7 @@ def _update_policy(section: Section, deploy: Section, key: str) -> UpdatePolicy:
     own: Section | None = section.get("x-meshswarm")
     theirs: Section | None = deploy.get(key)
     ours: Section | None = own.get(key) if own else None
-    defaults = UpdatePolicy()
-    policy = defaults
+    policy = defaults = UpdatePolicy()
     if theirs is not None:
         policy = UpdatePolicy(
             parallelism=theirs.get("parallelism", defaults.parallelism),
@@ -442,10 +441,12 @@ def _update_policy(section: Section, deploy: Section, key: str) -> UpdatePolicy:
             monitor_s=theirs.get("monitor") or defaults.monitor_s,
             max_failure_ratio=theirs.get("max_failure_ratio", defaults.max_failure_ratio),
         )
+    policy = evolve(policy, trusts_health=not (theirs and theirs.get("monitor")))
     if ours is None:
         return policy
     return evolve(
         policy,
+        trusts_health=policy.trusts_health and ours.get("min_healthy") is None,
         min_healthy_s=ours.get("min_healthy"),
         healthy_deadline_s=ours.get("healthy_deadline") or defaults.healthy_deadline_s,
         progress_deadline_s=ours.get("progress_deadline") or defaults.progress_deadline_s,

@@ -15,7 +15,7 @@ from meshswarm.control.rollouts.turns import (
 )
 from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
 from meshswarm.control.scheduling.schedule import why_nowhere
-from meshswarm.control.services.dependencies import held_since_ms, unmet
+from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot
 from meshswarm.formats.wording import span
 from meshswarm.model.job import RunPhase
@@ -53,7 +53,8 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
             yield f"`meshswarm service resume {name}` continues it{back}"
         else:
             yield blocked or _next(state, service, rollout, standing)
-            yield _deadline(state, service, rollout)
+            if not runs_to_its_end(view, service):
+                yield _deadline(state, service, rollout)
             return
     if blocked:
         yield blocked
@@ -159,6 +160,8 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy[:MAX_NAMED]]
         more = len(standing.busy) - len(names)
         listed = ", ".join(names) + (f" and {more} more" if more > 0 else "")
+        if runs_to_its_end(state.view, service):
+            return f"it waits for the completion of {listed}"
         return f"it waits until {listed} {'are' if len(standing.busy) > 1 else 'is'} healthy"
     if rollout.not_before_ms > state.now_ms:
         wait_ms = rollout.not_before_ms - state.now_ms

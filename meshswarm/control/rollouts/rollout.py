@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.recovery import has_recovered
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
     Standing,
@@ -19,7 +20,8 @@ from meshswarm.control.rollouts.turns import (
     policy_of,
     standing_of,
 )
-from meshswarm.control.services.dependencies import held_since_ms, unmet
+from meshswarm.control.services.crash_loops import watch_s
+from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import (
@@ -45,8 +47,22 @@ def carry_on(
     `slots` are all slots of the service except those in `counted`.
     """
     rollout = state.view.rollouts.get(service.id)
-    if rollout is None or not rollout.phase.is_active:
+    if rollout is None:
         return
+    if rollout.phase.is_active:
+        _advance(state, service, rollout, slots, counted)
+    elif rollout.has_failed and has_recovered(state, service, rollout, slots, counted):
+        _write(state, _continued(rollout, state.now_ms))
+
+
+def _advance(
+    state: PassState,
+    service: Service,
+    rollout: Rollout,
+    slots: Sequence[Slot],
+    counted: SettledSlots,
+) -> None:
+    """Record the failures and the progress of an active rollout, and act on them."""
     policy = policy_of(state.view, service)
     failures = {
         key_of(slot): why
@@ -73,6 +89,9 @@ def carry_on(
         after = _completed(after, count)
     elif after.slots_left == 0 and standing.outdated and not standing.busy:
         after = _after_step(after, standing.all_outdated, count)
+    elif _is_at_work(state, service, standing):
+        # No deadline applies, but the services that wait for the completion may go away.
+        state.look_again(service.id, state.now_ms + round(policy.progress_deadline_s * 1_000))
     else:
         held_ms = held_since_ms(state.view, service, state.now_ms)
         deadline_ms = max(after.progressed_at_ms, after.not_before_ms, held_ms)
@@ -149,7 +168,8 @@ def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
     """Return whether the end of this task counts as a failure of its revision.
 
     It does not if somebody stopped the task, if it was lost with its node or completed as its
-    restart policy expects, or if it ended by itself long after its start.
+    restart policy expects, or if it ended by itself long after its start and nobody waits for it to
+    complete.
     """
     status = task.status
     if task.desired > DesiredState.RUNNING or status.state is TaskState.LOST:
@@ -162,6 +182,8 @@ def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
             return False
     never_well = status.health in (Health.STARTING, Health.UNHEALTHY)
     if status.started_at_ms is None or never_well or status.reason is Reason.UNHEALTHY:
+        return True
+    if runs_to_its_end(state.view, state.view.services[task.service_id]):
         return True
     return status.since_ms - status.started_at_ms < policy.monitor_s * 1_000
 
@@ -194,11 +216,16 @@ def _too_many(
 def _give_up(
     state: PassState, rollout: Rollout, policy: UpdatePolicy, reason: RolloutReason, message: str
 ) -> None:
-    """Roll back if the policy says so and an earlier revision was stable; else pause for a user."""
+    """Roll back if the policy says so and an earlier revision was stable; else pause.
+
+    A migration is not rolled back: the completion of its old revision would let the new revisions
+    of its dependents start.
+    """
     goes_back = (
         policy.failure_action is FailureAction.ROLLBACK
         and not rollout.phase.goes_back
         and rollout.stable_revision != rollout.revision
+        and not runs_to_its_end(state.view, state.view.services[rollout.service_id])
     )
     if goes_back:
         message = f"revision {rollout.revision} was given up: {message}"
@@ -251,10 +278,10 @@ def _is_whole(
         return False
     if slots and not standing.all_well and not rollout.failed:
         return False  # no slot has shown yet whether the revision works
-    monitor_ms = round(policy_of(state.view, service).monitor_s * 1_000)
+    policy = policy_of(state.view, service)
     watched_until_ms = max(
         (
-            began_ms(slot.live, state.now_ms) + monitor_ms
+            began_ms(slot.live, state.now_ms) + round(watch_s(policy, slot.live) * 1_000)
             for slot in standing.well
             if slot.live is not None and slot.live.created_at_ms >= rollout.started_at_ms
         ),
@@ -264,6 +291,24 @@ def _is_whole(
         state.look_again(service.id, watched_until_ms)
         return False
     return True
+
+
+def _is_at_work(state: PassState, service: Service, standing: Standing) -> bool:
+    """Return whether the rollout waits for a running migration, which may take any time."""
+    running = (slot.live is not None and slot.live.is_healthy for slot in standing.busy)
+    return runs_to_its_end(state.view, service) and any(running)
+
+
+def _continued(rollout: Rollout, now_ms: int) -> Rollout:
+    """Return the paused rollout as it continues by itself. Its failures are forgotten."""
+    return evolve(
+        rollout,
+        phase=RolloutPhase.ROLLING_BACK if rollout.phase.goes_back else RolloutPhase.UPDATING,
+        reason=RolloutReason.NONE,
+        message="the cause of its pause is gone",
+        progressed_at_ms=now_ms,
+        failed=(),
+    )
 
 
 def _is_on_dead_node(state: PassState, slot: Slot) -> bool:

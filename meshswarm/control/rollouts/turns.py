@@ -17,7 +17,7 @@ from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import tasks_beside
 from meshswarm.control.scheduling.schedule import why_nowhere
-from meshswarm.control.services.dependencies import unmet
+from meshswarm.control.services.dependencies import runs_to_its_end, unmet
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.control.volumes.homes import home_of
@@ -304,7 +304,7 @@ def is_well(state: PassState, service: Service, slot: Slot) -> bool:
         latest, policy = slot.latest, service.spec.task.restart
         is_over = stays_down(slot, policy, service.revision) is not None
         return latest is not None and is_over and latest.status.state is TaskState.COMPLETE
-    if not has_proved_itself(state, service, task):
+    if runs_to_its_end(state.view, service) or not has_proved_itself(state, service, task):
         return False
     order = policy_of(state.view, service).order
     return order is UpdateOrder.STOP_FIRST or not (slot.stopping or slot.surplus)
@@ -350,7 +350,10 @@ def settles_at_ms(task: Task, policy: UpdatePolicy, now_ms: int) -> int | None:
 def is_settled(state: PassState, task: Task) -> bool:
     """Return whether the task has been healthy for long enough, and its rollout no longer watches
     it."""
-    policy = policy_of(state.view, state.view.services[task.service_id])
+    service = state.view.services[task.service_id]
+    if runs_to_its_end(state.view, service):
+        return False
+    policy = policy_of(state.view, service)
     at_ms = settles_at_ms(task, policy, state.now_ms)
     began = max(task.status.since_ms, task.created_at_ms)
     watched_until_ms = began + round(1_000 * policy.monitor_s)

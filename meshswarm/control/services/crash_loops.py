@@ -3,8 +3,9 @@
 from meshswarm.control.rollouts.turns import began_ms, policy_of
 from meshswarm.control.services.restart import is_failure
 from meshswarm.control.services.slots import Slot
+from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Service
-from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.store.view import View
 
 LONGEST_WATCH_MS = 60_000
@@ -37,11 +38,23 @@ def is_stable(view: View, service: Service, slot: Slot, task: Task, now_ms: int)
     the longest failed task ran, up to `LONGEST_WATCH_MS`.
     """
     policy = policy_of(view, service)
-    watched_ms = round(1_000 * max(policy.monitor_s, policy.min_healthy_s or 0))
+    watched_ms = round(1_000 * max(watch_s(policy, task), policy.min_healthy_s or 0))
     if task.attempt:
-        longest_ms = max((ran_ms(dead) for dead in slot.dead), default=0)
+        longest_ms = longest_failed_ms(slot, task.revision)
         watched_ms = max(watched_ms, min(2 * longest_ms, LONGEST_WATCH_MS))
     return now_ms - began_ms(task, now_ms) >= watched_ms
+
+
+def watch_s(policy: UpdatePolicy, task: Task) -> float:
+    """Return for how long after its start a rollout waits to see whether the task fails."""
+    has_passed = task.status.health is Health.HEALTHY and not task.attempt
+    return 0.0 if policy.trusts_health and has_passed else policy.monitor_s
+
+
+def longest_failed_ms(slot: Slot, revision: int) -> int:
+    """Return the longest run of the slot's tasks of this revision that ended by themselves."""
+    ended = (task for task in slot.dead if task.desired <= DesiredState.RUNNING)
+    return max((ran_ms(task) for task in ended if task.revision == revision), default=0)
 
 
 def ran_ms(task: Task) -> int:

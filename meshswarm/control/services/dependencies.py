@@ -15,7 +15,7 @@ from meshswarm.ids import ServiceId
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
-from meshswarm.model.service import Service
+from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.view import View
 
@@ -49,6 +49,19 @@ def unmet(view: View, service: Service, *, for_rollout: bool = False) -> Unmet |
         if found is not None:
             return evolve(found, needed=dependency.service)
     return None
+
+
+def runs_to_its_end(view: View, service: Service) -> bool:
+    """Return whether another service waits for this one to complete, as for a migration.
+
+    A task of such a service has not succeeded while it runs.
+    """
+    name = service.spec.name
+    return service.spec.task.restart.condition is not RestartCondition.ANY and any(
+        one.service == name and one.condition is Condition.COMPLETED
+        for service_id in view.dependents.get(name, ())
+        for one in view.services[service_id].spec.depends_on
+    )
 
 
 def held_since_ms(view: View, service: Service, now_ms: int) -> int:
@@ -154,6 +167,9 @@ def _ended_for_good(view: View, other: Service, slot: Slot) -> bool:
     """Return whether the slot's last task has ended and nothing will replace it."""
     if slot.latest is None or slot.live is not None or slot.stopping:
         return False
+    rollout = view.rollouts.get(other.id)
+    if is_outdated(slot, other) and (rollout is None or not rollout.phase.is_paused):
+        return False  # the slot is about to get the current revision
     policy = restart_of(other, view.spec_of(slot.latest).task)
     return stays_down(slot, policy, other.revision) is not None
 

@@ -79,7 +79,7 @@ FIELDS: Mapping[type, Reach] = {
     autoscale.Period: Reach("cron timezone duration_s min max"),
     UpdatePolicy: Reach(
         """parallelism delay_s order failure_action monitor_s max_failure_ratio min_healthy_s
-        healthy_deadline_s progress_deadline_s step prefers_start_first"""
+        healthy_deadline_s progress_deadline_s step prefers_start_first trusts_health"""
     ),
     service.RestartPolicy: Reach(
         "condition delay_s max_delay_s reset_after_s max_attempts window_s"

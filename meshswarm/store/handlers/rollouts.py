@@ -48,8 +48,10 @@ def roll_out(transaction: Transaction, service: Service, spec: ServiceSpec) -> N
     """
     stable = _stable(transaction, service)
     numbered = transaction.view.revisions[service.id]
-    returns = stable != service.revision and numbered[stable].task == spec.task
-    number = stable if returns else max(numbered) + 1
+    rollout = transaction.view.rollouts.get(service.id)
+    left = rollout.stable_revision if rollout is not None and rollout.is_under_way else stable
+    returns = left != service.revision and numbered[left].task == spec.task
+    number = left if returns else max(numbered) + 1
     transaction.put_service(
         evolve(service, spec=spec, revision=number, updated_at_ms=transaction.view.clock_ms)
     )
@@ -164,10 +166,10 @@ def restart_dependents(transaction: Transaction, before: Map[ServiceId, Service]
 def pause_rollout(transaction: Transaction, command: PauseRollout) -> Effects:
     """Replace no further slots."""
     service, rollout = _under_way(transaction, command.service_id)
-    if rollout.phase.is_paused:
+    if rollout.phase.is_paused and not (command.after_failure and rollout.has_failed):
         return ((service.spec.name, "unchanged"),)
-    message = "a user paused it"
-    _turn(transaction, rollout, _PAUSED[rollout.phase], RolloutReason.BY_HAND, message)
+    phase = _PAUSED.get(rollout.phase, rollout.phase)
+    _turn(transaction, rollout, phase, RolloutReason.BY_HAND, "a user paused it")
     return ((service.spec.name, "paused"),)
 
 
@@ -205,6 +207,8 @@ def roll_back_service(transaction: Transaction, command: RollBackService) -> Eff
     message = f"a user wants revision {target} instead of {service.revision}"
     before = transaction.view.services
     _go_back(transaction, service, target, RolloutReason.BY_HAND, message)
+    if command.is_stable:
+        transaction.put_rollout(evolve(transaction.view.rollouts[service.id], is_stable=True))
     effect = (service.spec.name, f"rolled back to revision {target}")
     return (effect, *restart_dependents(transaction, before))
 
@@ -216,6 +220,7 @@ def turn_into_rollback(transaction: Transaction, service: Service, message: str)
         phase, reason = RolloutPhase.ROLLING_BACK, RolloutReason.BY_HAND
         stable, policy = rollout.stable_revision, service.spec.rollback
         _begin(transaction, service.id, phase, stable, reason, message, policy)
+        transaction.put_rollout(evolve(transaction.view.rollouts[service.id], is_stable=True))
 
 
 def _before(transaction: Transaction, service: Service) -> int:
@@ -341,12 +346,12 @@ def _turn(
 
 
 def _stable(transaction: Transaction, service: Service) -> int:
-    """Return the last revision that was rolled out completely, or the first one of a new
-    service."""
+    """Return the last revision that was rolled out completely or that a user went back to, or the
+    first one of a new service."""
     rollout = transaction.view.rollouts.get(service.id)
     if rollout is None or rollout.phase in (RolloutPhase.COMPLETED, RolloutPhase.ROLLED_BACK):
         return service.revision
-    return rollout.stable_revision
+    return service.revision if rollout.is_stable else rollout.stable_revision
 
 
 def _edition(transaction: Transaction, service_id: ServiceId, edition: int) -> Rollout:

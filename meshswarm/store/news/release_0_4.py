@@ -1,7 +1,7 @@
 """List the additions of release 0.4, topic by topic."""
 
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
-from meshswarm.model.rollout import UpdatePolicy
+from meshswarm.model.rollout import Rollout, UpdatePolicy
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -11,7 +11,7 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import DesiredState
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.commands import PutStack
+from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.owners import RecordOwners
@@ -24,6 +24,14 @@ NEWS |= News(attributes={ImageName: frozenset({"sources"}), NameImage: frozenset
 NEWS |= News(
     attributes={UpdatePolicy: frozenset({"prefers_start_first"})},
     members={DesiredState: frozenset({"FETCHED"})},
+)
+NEWS |= News(
+    attributes={
+        UpdatePolicy: frozenset({"trusts_health"}),
+        Rollout: frozenset({"is_stable"}),
+        RollBackService: frozenset({"is_stable"}),
+        PauseRollout: frozenset({"after_failure"}),
+    }
 )
 NEWS |= News(classes=frozenset({BindPaths}))
 NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))

@@ -226,7 +226,9 @@ def test_an_update_that_fails_and_is_paused_ends_with_1_and_can_be_taken_back(
     reported = capsys.readouterr().out
     assert "the rollout of revision 2 is paused; 0 of 2 slots are healthy, 1 failed" in reported
     assert main(["service", "rollback", WEB], client.connect) == 0
-    assert client.proposed[-1] == RollBackService(service_id=web(client).id, revision=1)
+    assert client.proposed[-1] == RollBackService(
+        is_stable=True, service_id=web(client).id, revision=1
+    )
     assert client.view.rollouts[web(client).id].phase is RolloutPhase.ROLLED_BACK
 
 
@@ -293,7 +295,7 @@ def test_a_deploy_by_step_ends_well_with_its_step_and_says_how_to_go_on(
 def test_pause_waits_for_nothing_and_resume_for_the_end(client: FakeClient) -> None:
     main(["service", "update", WEB, "--command", "other", "-d"], client.connect)
     assert main(["service", "pause", WEB], client.connect) == 0
-    assert client.proposed[-1] == PauseRollout(service_id=web(client).id)
+    assert client.proposed[-1] == PauseRollout(after_failure=True, service_id=web(client).id)
     assert main(["service", "resume", WEB, "--all"], client.connect) == 0
     assert client.view.rollouts[web(client).id].phase is RolloutPhase.COMPLETED
     assert main(["service", "pause", WEB], client.connect) == 3

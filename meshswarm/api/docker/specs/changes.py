@@ -24,6 +24,7 @@ from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import RuntimeKind, Service, ServiceSpec
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
@@ -122,6 +123,11 @@ def update(
         after = evolve(after, task=evolve(after.task, image=before.task.image))
     spec = evolve(merged(before, after, present), stack=present.stack)
     spec = _with_project_mounts(spec, before, present)
+    spec = evolve(
+        spec,
+        update=_with_monitor(spec.update, present.update),
+        rollback=_with_monitor(spec.rollback, present.rollback),
+    )
     _refuse(_beyond_runtime(present, spec))
     _check_schedule(spec)
     if labels_of(present) is None:
@@ -136,6 +142,11 @@ def update(
         restarts=is_forced or spec.mode.is_job,  # Swarm runs a job again at each update
     )
     return command, found.warnings
+
+
+def _with_monitor(policy: UpdatePolicy, present: UpdatePolicy) -> UpdatePolicy:
+    """Return the policy so that a monitor time which the client has changed is waited for."""
+    return policy if policy.monitor_s == present.monitor_s else evolve(policy, trusts_health=False)
 
 
 def _with_project_mounts(

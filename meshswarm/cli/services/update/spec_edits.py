@@ -231,6 +231,8 @@ def policy(which: str, **fields: Any) -> Edit:
         changed = evolve(getattr(spec, which), **fields)
         if "order" in fields:
             changed = evolve(changed, prefers_start_first=False)
+        if "monitor_s" in fields:
+            changed = evolve(changed, trusts_health=False)
         if changed.order is UpdateOrder.START_FIRST and spec.task.stop_after_s is not None:
             raise typer.BadParameter(
                 "with `stop_after` at most one task of a slot may run, and start-first runs two",
