@@ -23,6 +23,7 @@ side asks a registry.
 
 import argparse
 import asyncio
+import compileall
 import json
 import os
 import statistics
@@ -35,6 +36,7 @@ from contextlib import suppress
 
 from docker.errors import NotFound
 
+import meshswarm
 from meshswarm.cli.contexts.connection import connect
 from tests.support.docker_engine import IMAGE
 from tools.bench.lab import command, emit, say
@@ -208,6 +210,7 @@ def main() -> None:
     wanted = parser.parse_args()
     if reason := engine_obstacle():
         parser.error(reason)
+    compileall.compile_dir(meshswarm.__path__[0], quiet=2)  # as an installation does
     cases = wanted.only or (SHORT_CASES if wanted.short else CASES)
     times: Times = defaultdict(lambda: defaultdict(list))
     try:
