@@ -4,11 +4,14 @@
 from `outline.json`. `python3 tools/run.py references` writes that file from the real commands.
 """
 
+import gc
 import json
+import sys
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
 import typer
@@ -82,7 +85,7 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
 
 def _load(name: str, place: str) -> "Command":
     module, _, attribute = place.partition(":")
-    found = getattr(import_module(module), attribute)
+    found = getattr(_imported(module), attribute)
     app = typer.Typer(add_completion=False, rich_markup_mode=None)
     if isinstance(found, typer.Typer):
         app.add_typer(found, name=name)
@@ -90,6 +93,18 @@ def _load(name: str, place: str) -> "Command":
         return cast("Command", group.commands[name])
     app.command(name=name)(found)
     return cast("Command", get_command(app))
+
+
+def _imported(module: str) -> ModuleType:
+    """Import a module. What it loads stays for good, so the garbage collector skips it."""
+    if module in sys.modules or not gc.isenabled():
+        return import_module(module)
+    gc.disable()
+    try:
+        return import_module(module)
+    finally:
+        gc.freeze()  # also spares the collection at exit, which frees each class singly
+        gc.enable()
 
 
 @cache

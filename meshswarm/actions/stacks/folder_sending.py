@@ -16,7 +16,6 @@ from attrs import evolve
 
 from meshswarm.actions.events import Tell, info, note, warn, warning
 from meshswarm.actions.images.chain import keepers_for
-from meshswarm.actions.images.delivery import Delivery
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.actions.stacks.folder_volumes import (
@@ -30,7 +29,6 @@ from meshswarm.actions.stacks.folder_volumes import (
 )
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET
-from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
@@ -158,6 +156,7 @@ def _written_paths() -> Iterator[tuple[str, Path]]:
     if not host.startswith("unix://") or not os.access(host.removeprefix("unix://"), os.W_OK):
         return
     from meshswarm.agent.runtimes.docker.engine.calls import Engine  # loads Docker's library
+    from meshswarm.agent.runtimes.interface import RuntimeFailure
 
     with closing(Engine(host, 1)) as engine, suppress(RuntimeFailure):  # it is not running
         for container in engine.containers({"status": ["running", "paused", "restarting"]}):
@@ -196,6 +195,8 @@ class _Upload:
 
     async def send(self, client: Client, present: Container[str], tell: Tell) -> str:
         """Send the archive until at least one keeper has it, and return the manifest's digest."""
+        from meshswarm.actions.images.delivery import Delivery  # few deploys need it
+
         name, view = self._archive.name, await client.read(Table.NODES, Table.MEMBERS)
         scope_of(client, view, name.stack)
         manifest = await self._manifest(tell)
