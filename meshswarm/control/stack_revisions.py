@@ -23,7 +23,7 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.model.task import TaskState
 from meshswarm.store.apply import apply_command
-from meshswarm.store.lookups.stack_revisions import last_succeeded, latest_revision, revisions_of
+from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.stack_revisions import RevertStack, SettleRevision
 from meshswarm.store.view import View
 
@@ -76,8 +76,7 @@ def settle_revisions(state: PassState) -> None:
 
 def _settle(state: PassState, revision: StackRevision) -> None:
     name, version = revision.spec.name, revision.version
-    good = last_succeeded(revisions_of(state.view, name))
-    proven = {spec.name for spec in good.spec.services} if good else set()
+    proven = frozenset(revision.proven)
     verdicts = [_of_service(state, revision, spec, proven) for spec in revision.spec.services]
     verdict = min(verdicts, key=lambda one: _WORST_FIRST.index(one.outcome), default=_DONE)
     if verdict is _UNDECIDED or (revision.outcome is RevisionOutcome.FAILED and verdict != _DONE):
@@ -103,7 +102,8 @@ def _is_migrating(view: View, revision: StackRevision) -> bool:
     return any(
         task.is_live and task.status.state is TaskState.RUNNING
         for job in jobs
-        if job is not None and view.runs[job.id].started_at_ms >= revision.created_at_ms
+        if job is not None and (run := view.runs.get(job.id)) is not None
+        if run.started_at_ms >= revision.created_at_ms
         for task in view.tasks_of(job.id)
     )
 

@@ -74,6 +74,8 @@ class StackRevision:
     """The revision to which the cluster returns if this one fails; 0 if it does not return."""
     no_fallback: str = ""
     """Why there is no fallback, although the deploy asked for one."""
+    proven: tuple[str, ...] = ()
+    """The services that the last good revision had too. The others must show that they run."""
     size_bytes: int = 0
     outcome: RevisionOutcome = RevisionOutcome.DEPLOYING
     reason: str = ""

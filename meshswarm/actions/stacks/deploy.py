@@ -115,7 +115,7 @@ async def submit(
     await prefetch_images(client, before, spec, fetch_s, tell)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
-    put = await revisions.put_command(before, loaded, spec, choices, tell)
+    put = await revisions.put_command(client, before, loaded, spec, choices, tell)
     put = revisions.with_files(put, await put_files(client, loaded, tell))
     for command in bindings:
         await client.propose(command)

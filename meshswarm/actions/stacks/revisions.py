@@ -27,6 +27,7 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack
+from meshswarm.store.handlers.stack_revisions import check_latest
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.versions import WITH_STACK_REVISIONS, behind
 from meshswarm.store.view import Table, View
@@ -46,9 +47,12 @@ async def with_base(client: Client, stack: str, choices: Choices) -> Choices:
 
 
 async def put_command(
-    before: View, loaded: Loaded, spec: StackSpec, choices: Choices, tell: Tell
+    client: Client, before: View, loaded: Loaded, spec: StackSpec, choices: Choices, tell: Tell
 ) -> PutStack:
-    """Return the command for a deploy. It has a note once all managers know revisions."""
+    """Return the command for a deploy. It has a note once all managers know revisions.
+
+    :raises Conflict: if another deploy came first, whose configs and secrets must stay.
+    """
     goes_back = choices.rollback_on_failure
     goes_back = loaded.rollback_on_failure if goes_back is None else goes_back
     managers = (node.id for node in before.nodes.values() if node.role is NodeRole.MANAGER)
@@ -67,6 +71,8 @@ async def put_command(
         without_replicas=tuple(sorted(loaded.without_replicas)),
     )
     builds_on = _number(before, spec.name) if choices.builds_on is None else choices.builds_on
+    if loaded.files:
+        check_latest(await client.read(Table.STACKS), spec.name, builds_on)
     return PutStack(spec=spec, note=said, builds_on=builds_on)
 
 

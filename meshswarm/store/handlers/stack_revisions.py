@@ -53,7 +53,7 @@ MAX_COMMIT = 64
 def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     """Put the stack. With a note, record a revision, unless the latest one says the same."""
     before, name = evolve(transaction.view), command.spec.name
-    _check_latest(before, name, command.builds_on)
+    check_latest(before, name, command.builds_on)
     for key, version in sorted(command.file_versions.items()):
         kind, _, file = key.partition("/")
         row = (before.secrets if kind == FileKind.SECRET.value else before.configs).get(file)
@@ -73,14 +73,15 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
 def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects:
     """Restore a revision. Nothing is recorded if the stack is exactly as that revision says."""
     target = find_revision(transaction.view, command.name, command.to)
-    _check_latest(transaction.view, command.name, command.builds_on)
+    check_latest(transaction.view, command.name, command.builds_on)
     effects, revision = _restore(transaction, target, command.message)
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)
     return effects
 
 
-def _check_latest(view: View, stack: str, builds_on: int | None) -> None:
+def check_latest(view: View, stack: str, builds_on: int | None) -> None:
+    """Raise `Conflict` if the stack has another revision than the one to build on."""
     number = view.stacks[stack].revision if stack in view.stacks else 0
     if builds_on not in (None, number):
         raise _overtaken(
@@ -230,6 +231,7 @@ def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) ->
     stored = tuple(view.services[view.service_ids[one.name]].spec for one in asked.services)
     spec = evolve(asked, services=stored)
     unsized = sorted({one.name for one in stored}.intersection(note.without_replicas))
+    good = last_succeeded(revisions_of(view, spec.name))
     revision = StackRevision(
         number=view.stacks[spec.name].revision + 1,
         spec=spec,
@@ -237,6 +239,7 @@ def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) ->
         note=evolve(note, without_replicas=tuple(unsized)),
         by=transaction.by,
         created_at_ms=view.clock_ms,
+        proven=tuple(one.name for one in good.spec.services) if good else (),
     )
     return evolve(revision, size_bytes=len(codec.encode(revision)))
 

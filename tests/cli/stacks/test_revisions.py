@@ -215,6 +215,33 @@ def test_of_two_deploys_at_once_one_is_told_to_try_again(shop, monkeypatch, othe
     assert "try again" in shop.err
 
 
+def test_a_deploy_that_was_overtaken_early_stores_no_files(shop, monkeypatch):
+    shop.released(1)
+    first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
+
+    async def slow_build(client, loaded, choices, tell):
+        other = evolve(first, spec=evolve(first.spec, jobs=()), builds_on=1)
+        shop.client.view = then(shop.client.view, other)
+        return loaded
+
+    monkeypatch.setattr("meshswarm.actions.stacks.deploy.with_images", slow_build)
+    assert shop.deploy(2) == 6
+    assert shop.client.view.configs["shop_page"].data == b"page 1"
+
+
+def test_a_rollback_that_fails_too_is_the_last(shop):
+    shop.released(1)
+    rows = shop.client.view.stack_revisions
+    *others, worker = rows["shop/1"].spec.services
+    broken = evolve(worker, task=evolve(worker.task, command=("crash",)))
+    first = evolve(rows["shop/1"], spec=evolve(rows["shop/1"].spec, services=(*others, broken)))
+    shop.client.view = evolve(shop.client.view, stack_revisions=rows.set("shop/1", first))
+    assert shop.deploy(2, GOES_BACK, web="crash") == 1
+    assert "the rollback of shop_worker is paused" in shop.err
+    shop.rest(40)
+    assert shop.outcomes == ["succeeded", "rolled_back", "failed"]
+
+
 def test_a_cluster_with_an_older_manager_deploys_without_revisions(shop):
     view = shop.client.view
     node = view.find_node("n1")
