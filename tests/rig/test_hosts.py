@@ -7,7 +7,6 @@ import asyncio
 import http.client
 import json
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -97,7 +96,8 @@ def test_replicas_are_spread_over_the_hosts(hosts: Fleet, dev: Dev) -> None:
 class Visitors:
     """Ask for a page all the time, of any host that serves it, as a load balancer would."""
 
-    def __init__(self, addresses: list[str]) -> None:
+    def __init__(self, addresses: list[str], tries: int = 3, pause_s: float = 0.002) -> None:
+        self._tries, self._pause_s = tries, pause_s
         self.pages: list[str] = []
         self.failed: list[str] = []
         self._addresses = addresses
@@ -107,7 +107,7 @@ class Visitors:
         turn = 0
         while not self._is_over.is_set():
             turn += 1
-            tried = [self._addresses[(turn + n) % len(self._addresses)] for n in range(3)]
+            tried = [self._addresses[(turn + n) % len(self._addresses)] for n in range(self._tries)]
             troubles: list[str] = []
             for address in tried:
                 try:
@@ -117,7 +117,7 @@ class Visitors:
                     troubles.append(f"{address}: {error!r}")
             else:
                 self.failed.append("; ".join(troubles))
-            time.sleep(0.002)
+            self._is_over.wait(self._pause_s)
 
     @contextmanager
     def visiting(self) -> Iterator["Visitors"]:
@@ -156,6 +156,35 @@ def test_no_request_fails_while_a_service_is_updated_start_first(hosts: Fleet, d
     assert {"one", "two"} == set(visitors.pages)
     assert {"two"} == set(visitors.pages[seen:])
     assert is_settled(hosts, dev, 2)
+
+
+def test_one_replica_loses_no_request_in_good_and_bad_releases(hosts: Fleet, dev: Dev) -> None:
+    """Twenty requests a second go to all hosts in turn, and none is repeated."""
+    published = f"""
+    ports: ["{PORT}:80"]
+    healthcheck: {{test: ["CMD", "wget", "-qO-", "http://127.0.0.1/"], interval: 1s}}
+"""
+    stop_first = "      update_config: {order: stop-first}" + published
+    file = hosts.folder / "bad.yml"
+
+    def refused(text: str, *more: str) -> int:
+        file.write_text(text)
+        return dev.try_("deploy", str(file), "--name", "t", "--timeout", "40", *more).returncode
+
+    addresses = [hosts.rig.address(name) for name in NAMES]
+    dev.deploy(web(1, "one", published))
+    with Visitors(addresses, tries=1).visiting() as first:
+        eventually(lambda: len(first.pages) > 30)
+    with Visitors(addresses, tries=1, pause_s=0.05).visiting() as visitors:
+        dev.deploy(web(1, "two", published))
+        assert refused(web(1, "crash; exit 1;", published), "--rollback-on-failure") == 9
+        missing = web(1, "three", stop_first).replace(IMAGE, "127.0.0.1:1/missing")
+        assert refused(missing) == 1
+        dev.deploy(web(3, "three", stop_first))
+        eventually(lambda: visitors.pages[-6:] == 6 * ["three"])
+    assert [] == visitors.failed, f"of {len(visitors.pages)}"
+    assert {"one", "two", "three"} == set(visitors.pages)
+    assert is_settled(hosts, dev, 3)
 
 
 # --- leaving them alone ---------------------------------------------------------------------------
