@@ -136,7 +136,7 @@ class Side:
 
     def _containers(self) -> dict[str, Engine]:
         """Return the ids of the app's running containers, with their engines."""
-        found = {}
+        found: dict[str, Engine] = {}
         for engine in self.hosts.engines.values():
             with engine.api() as api:
                 listed = api.containers(quiet=True, filters={"label": f"{LABEL}={self.name}"})
@@ -153,14 +153,14 @@ class Side:
 def end_of(engine: Engine, container: str) -> float:
     """Wait until the container has ended, and return the time."""
     with engine.api() as api, suppress(NotFound):
-        api.wait(container, timeout=PATIENCE_S)
+        api.wait(container, timeout=int(PATIENCE_S))
     return time.perf_counter()
 
 
 def version_of(engine: Engine, container: str) -> str:
     """Return the answer of the container's web server."""
     with engine.api() as api:
-        answer: bytes = api.exec_start(api.exec_create(container, ASK))
+        answer = api.exec_start(api.exec_create(container, ASK)["Id"])
     return answer.decode().strip()
 
 

@@ -64,7 +64,7 @@ def test_a_release_is_a_list_of_effects_with_its_changes_and_outcome(shop):
     shop.deploy(f"{WEB}, db: {{image: db}}, old: {{image: old}}")
     code, rows = shop.rows("web: {image: 'web:2', environment: {KEY: hidden}}, db: {image: db}")
     common = {"addresses": [], "reasons": [], "stack": "shop", "outcome": "deployed"}
-    common |= {"revision": shop.view.stacks["shop"].revision or None, "error": None}
+    common |= {"revision": 2, "error": None}
     common["warnings"] = rows[0]["warnings"]
     assert "shop_default does not span hosts" in common["warnings"][0]
     changes = [
@@ -104,6 +104,13 @@ def test_a_failed_release_has_its_error_and_what_it_tried(shop, action, code, ou
     ended, [row] = shop.rows(CRASH % action)
     assert (ended, row["outcome"], row["error"]["code"]) == (code, outcome, outcome)
     assert "command" in [one["field"] for one in row["changes"]]
+
+
+def test_a_stack_that_is_rolled_back_reports_the_revision_that_failed(shop):
+    shop.deploy(WEB)
+    code, [row] = shop.rows(CRASH % "pause", "--rollback-on-failure")
+    assert (code, row["outcome"], row["revision"]) == (9, "rolled_back", 2)
+    assert row["error"]["message"].startswith("stack shop was rolled back to revision 1: ")
 
 
 def test_a_timeout_has_the_reasons_of_the_service_that_waits(shop):
