@@ -24,7 +24,7 @@ from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from tools.sim.world import World
 
-LOOK_MS = 10
+LOOK_MS = 20
 AWAY_MS = 1_500
 LONGEST_MS = 120_000
 POLICY = UpdatePolicy(min_healthy_s=0.2, monitor_s=0.3)
@@ -90,7 +90,7 @@ class Release:
             mark = (
                 len(rows),
                 {key: (row.phase, row.well) for key, row in self.view.rollouts.items()},
-                {key: (row.desired, row.status.state) for key, row in self.view.tasks.items()},
+                {key: (row.is_live, row.is_healthy) for key, row in self.view.tasks.items()},
             )
             if rows and mark != seen:
                 seen, self.steps = mark, self.steps + 1

@@ -9,6 +9,7 @@ from meshswarm.forecast.violation import Violation
 from meshswarm.ids import ClientId, Index, ServiceId, digest_id
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.stack_revision import stack_revision_key
 from meshswarm.store.commands import (
     Command,
     PauseRollout,
@@ -24,9 +25,11 @@ from meshswarm.store.commands import (
     decode_command,
 )
 from meshswarm.store.log_entry import LogEntry, Request
+from meshswarm.store.lookups.stack_revisions import restored_spec
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.jobs import CancelRun, PauseJob, RemoveJob, ResumeJob, RunJob
 from meshswarm.store.topics.members import ImportMembers, PutJoinToken, RemoveMember, SetMemberRole
+from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.view import Key, View
 
 Name = tuple[ClientId, int]
@@ -164,6 +167,10 @@ class RequestHistory:
                 return job is not None and self._remove_job(job.spec)
             case RollBackService(service_id=service_id):
                 return self._go_back(service_id, before)
+            case RollBackStack(name=name, to=number):
+                kept = before.stack_revisions.get(stack_revision_key(name, number))
+                put = None if kept is None else PutStack(spec=restored_spec(before, kept))
+                return put is not None and self._carry_out(put, before)
             case _:
                 return False
 
