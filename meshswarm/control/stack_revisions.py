@@ -21,7 +21,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
-from meshswarm.model.task import TaskState
+from meshswarm.model.task import Task, TaskState
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.stack_revisions import RevertStack, SettleRevision
@@ -97,15 +97,23 @@ def _settle(state: PassState, revision: StackRevision) -> None:
 
 
 def _is_migrating(view: View, revision: StackRevision) -> bool:
-    """Return whether a job of the revision is at work, which a rollback would cut off halfway."""
-    jobs = (view.service_named(spec.name) for spec in revision.spec.services if spec.mode.is_job)
+    """Return whether a migration of the revision is at work, which a rollback would cut off."""
+    services = (view.service_named(spec.name) for spec in revision.spec.services)
     return any(
         task.is_live and task.status.state is TaskState.RUNNING
-        for job in jobs
-        if job is not None and (run := view.runs.get(job.id)) is not None
-        if run.started_at_ms >= revision.created_at_ms
-        for task in view.tasks_of(job.id)
+        for service in services
+        if service is not None
+        for task in _migrating_tasks(view, service, revision.created_at_ms)
     )
+
+
+def _migrating_tasks(view: View, service: Service, since_ms: int) -> list[Task]:
+    """Return the tasks of a job, or of a service that others await, that began at this time or
+    later."""
+    if (run := view.runs.get(service.id)) is not None:
+        return list(view.tasks_of(service.id)) if run.started_at_ms >= since_ms else []
+    tasks = view.tasks_of(service.id) if runs_to_its_end(view, service) else ()
+    return [task for task in tasks if task.created_at_ms >= since_ms]
 
 
 def _of_service(
