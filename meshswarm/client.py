@@ -415,7 +415,7 @@ class Client(ManagerCalls):
         self._opened_at = None
 
     async def _look_up_all(self, keys: list[Key]) -> Sequence[object | None]:
-        body = {"keys": [[table.value, key] for table, key in keys]}
+        body = {"keys": [[table.value, key] for table, key in keys], "knows_fetched": True}
         reply = await self.call(Lane.DATA, "rows", body, repeatable=True)
         match reply.payloads:
             case [rows, *leader]:

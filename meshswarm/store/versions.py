@@ -88,13 +88,13 @@ class KnownTables:
     def __init__(self) -> None:
         self._releases = [(0, 1), *sorted(one for one, news in RELEASES.items() if news.tables)]
 
-    def asked(self, tables: Iterable[Table]) -> dict[str, list[str]]:
+    def asked(self, tables: Iterable[Table]) -> dict[str, object]:
         """Return the request for these tables, limited to tables that the managers know. Without
         `tables`, request all."""
         wanted = tuple(tables) or tuple(Table)
         unknown = news_since(self._releases[-1]).tables
         left = [one.value for one in wanted if one not in unknown]
-        return {"tables": left}
+        return {"tables": left, "knows_fetched": True}
 
     def forgo_new(self, error: Invalid) -> None:
         """Request only the tables of the release before. Raises `error` again if new tables were

@@ -10,6 +10,7 @@ from contextlib import aclosing
 
 from meshswarm.answers import FileRow
 from meshswarm.cluster.change_feed import ALL
+from meshswarm.cluster.clients.earlier_clients import earlier_delta, earlier_view, is_earlier_client
 from meshswarm.cluster.clients.history import History
 from meshswarm.cluster.clients.needs import NEEDS, check_keys, visible
 from meshswarm.cluster.consensus.driver import Driver
@@ -215,7 +216,7 @@ class RpcHandlers:
     async def _read(self, request: Request) -> Reply:
         """Return a copy of the tables, or tell a client that can stream a large one to do so."""
         tables = visible(request.peer, _tables(request.body))
-        view = readable_view(await self._proposals.read(), request.peer.access, tables)
+        view = _view_for(request, await self._proposals.read(), tables)
         can_stream = isinstance(request.body, dict) and request.body.get("can_stream") is True
         if can_stream and Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
             return Reply({"stream": True})
@@ -235,7 +236,7 @@ class RpcHandlers:
         keys = _keys(request.body)
         check_keys(request.peer, keys)
         delta = delta_of(await self._proposals.read(), keys, ALL)
-        rows = codec.unstructure(readable_delta(delta, request.peer.access))
+        rows = codec.unstructure(_delta_for(request, delta))
         return Reply(None, (codec.dumps_in_order(rows), *self._elsewhere()))
 
     async def _files(self, request: Request) -> Reply:
@@ -264,28 +265,28 @@ class RpcHandlers:
         with self._driver.feed.watching(tables) as watch:
             while True:
                 await watch.wait()
-                changes = self._pieces(*watch.take(), tables, request.peer.access)
+                changes = self._pieces(*watch.take(), tables, request)
                 async with aclosing(changes) as pieces:
                     async for piece in pieces:
                         yield piece
 
     async def _pieces(
-        self, view: View, keys: frozenset[Key] | None, tables: frozenset[Table], access: Access
+        self, view: View, keys: frozenset[Key] | None, tables: frozenset[Table], request: Request
     ) -> AsyncGenerator[Chunk]:
         """Yield the pieces that bring a watcher's copy up to this view."""
         if keys is None:
-            async for part in self._copied(readable_view(view, access, tables), tables):
+            async for part in self._copied(_view_for(request, view, tables), tables):
                 yield Chunk(["copy", False], (part,))
             yield Chunk(["copy", True])
             return
         last: list[Key] = []
         for share in shares_of(view, keys, tables, DELTA_ROWS):
             if last:
-                yield _delta(readable_delta(delta_of(view, last, tables), access), is_whole=False)
+                yield _delta(_delta_for(request, delta_of(view, last, tables)), is_whole=False)
             last = share
             await self._turns.next()
         if last:
-            yield _delta(readable_delta(delta_of(view, last, tables), access), is_whole=True)
+            yield _delta(_delta_for(request, delta_of(view, last, tables)), is_whole=True)
             await asyncio.sleep(GATHER_S)
 
     async def _copied(self, view: View, tables: frozenset[Table]) -> AsyncIterator[bytes]:
@@ -321,6 +322,18 @@ class RpcHandlers:
                 raise Invalid("a request for the log must have from, tail and follow")
         async for line in self._history.lines(first, tail, follow):
             yield Chunk(line)
+
+
+def _view_for(request: Request, view: View, tables: frozenset[Table]) -> View:
+    """Return the view as the peer may read it, and can."""
+    view = readable_view(view, request.peer.access, tables)
+    return earlier_view(view) if Table.TASKS in tables and is_earlier_client(request.body) else view
+
+
+def _delta_for(request: Request, delta: Delta) -> Delta:
+    """Return the delta as the peer may read it, and can."""
+    delta = readable_delta(delta, request.peer.access)
+    return earlier_delta(delta) if is_earlier_client(request.body) else delta
 
 
 def _delta(delta: Delta, *, is_whole: bool) -> Chunk:

@@ -1,0 +1,31 @@
+"""Show tasks to clients of release 0.3, which cannot decode `DesiredState.FETCHED`."""
+
+from attrs import evolve
+
+from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.feed import Delta
+from meshswarm.store.view import View
+
+
+def is_earlier_client(body: object) -> bool:
+    """Return whether this request for rows lacks the mark that clients send from release 0.4 on."""
+    return not (isinstance(body, dict) and body.get("knows_fetched") is True)
+
+
+def earlier_view(view: View) -> View:
+    """Return the view with tasks that such a client can read."""
+    changed = {one.id: _known(one) for one in view.tasks.values() if _is_unknown(one)}
+    return evolve(view, tasks=view.tasks.update(changed)) if changed else view
+
+
+def earlier_delta(delta: Delta) -> Delta:
+    """Return the delta with tasks that such a client can read."""
+    return evolve(delta, tasks=tuple(map(_known, delta.tasks)))
+
+
+def _is_unknown(task: Task) -> bool:
+    return task.desired is DesiredState.FETCHED
+
+
+def _known(task: Task) -> Task:
+    return evolve(task, desired=DesiredState.READY) if _is_unknown(task) else task
