@@ -335,3 +335,14 @@ def test_updates_keep_autoscaling_and_may_set_the_replicas():
     posted = shown(view) | {"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 5}}}
     spec = only(updated(view, posted)).spec
     assert (spec.autoscale, spec.replicas, spec.labels) == (setting, 5, {"a": "b"})
+
+
+def test_a_preference_for_start_first_is_shown_and_can_be_ended():
+    update = UpdatePolicy(prefers_start_first=True)
+    spec = ServiceSpec(name="web", task=TaskSpec(image="web:1"), update=update)
+    view = then(VIEW, PutService(spec=spec))
+    posted = shown(view)
+    assert posted["UpdateConfig"]["Order"] == "start-first"
+    assert only(updated(view, posted)).spec.update == update
+    posted["UpdateConfig"]["Order"] = "stop-first"
+    assert only(updated(view, posted)).spec.update == UpdatePolicy()

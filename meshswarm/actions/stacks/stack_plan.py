@@ -5,8 +5,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import Factory, frozen
 
 from meshswarm.actions.stacks.changes import Change, changes_of, project_paths
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.turns import order_for, with_order
+from meshswarm.control.services.slots import slots_of
 from meshswarm.forecast.forecast import ServiceForecast
 from meshswarm.formats.wording import count
+from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service
 from meshswarm.store.handlers.files import is_reload
 from meshswarm.store.view import View
@@ -124,9 +128,17 @@ def _service(
         changes=changes + ((DEPENDENCY,) if effect == "restarted" else ()),
         replaced=replaced,
         at_once=new.spec.update.parallelism if replaced else 0,
-        order=new.spec.update.order.value if replaced else None,
+        order=_order(after, new).value if replaced else None,
         tasks=tasks,
     )
+
+
+def _order(after: View, service: Service) -> UpdateOrder:
+    """Return the order that the rollout takes for the service's first healthy slot."""
+    for slot in slots_of(after.tasks_of(service.id)):
+        if slot.live is not None and slot.live.is_healthy:
+            return order_for(PassState(after, after.clock_ms), service, slot)
+    return with_order(after, service.spec, service.spec.update).order
 
 
 def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int:
@@ -134,7 +146,7 @@ def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int
     is_kept = new.revision == old.revision or is_reload(old.spec.task, new.spec.task)
     if is_kept and not is_rebuilt:
         return 0
-    live = sum(task.is_live for task in before.tasks_of(old.id))
+    live = len({task.slot or task.node_id for task in before.tasks_of(old.id) if task.is_live})
     return live if new.spec.mode.is_global else min(live, new.spec.replicas)
 
 

@@ -15,7 +15,7 @@ from meshswarm.control.nodes.drain import is_leaving, leaves, moves
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.scheduling.beside import place_beside
-from meshswarm.control.scheduling.followers import tasks_beside
+from meshswarm.control.scheduling.followers import followers_of, tasks_beside
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import runs_to_its_end, unmet
 from meshswarm.control.services.restart import stays_down
@@ -25,7 +25,7 @@ from meshswarm.control.volumes.host_volumes import shares_volume
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
-from meshswarm.model.service import Service
+from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.update_order import in_effect
 from meshswarm.store.view import View
@@ -90,7 +90,19 @@ def policy_of(view: View, service: Service) -> UpdatePolicy:
     """Return the policy of the present rollout: `rollback` if it goes back, else `update`."""
     rollout = view.rollouts.get(service.id)
     goes_back = rollout is not None and rollout.phase.goes_back
-    return in_effect(service.spec, service.spec.rollback if goes_back else service.spec.update)
+    spec = service.spec
+    return with_order(view, spec, spec.rollback if goes_back else spec.update)
+
+
+def with_order(view: View, spec: ServiceSpec, policy: UpdatePolicy) -> UpdatePolicy:
+    """Return one of the service's policies with the order that its rollouts try first.
+
+    Followers stay with the old task until that stops, so their anchor gains nothing by starting
+    first: its new task would get traffic without them, or never become healthy.
+    """
+    if policy.prefers_start_first and followers_of(view, spec.name):
+        return policy
+    return in_effect(spec, policy)
 
 
 def key_of(slot: Slot) -> str:
@@ -246,6 +258,12 @@ def obstacle(state: PassState, service: Service, slot: Slot) -> str:
     service's slot must wait for its node.
     """
     return _order_and_obstacle(state, service, slot)[1]
+
+
+def order_for(state: PassState, service: Service, slot: Slot) -> UpdateOrder:
+    """Return the order in which the slot would be renewed now."""
+    start_first = _order_and_obstacle(state, service, slot)[0]
+    return UpdateOrder.START_FIRST if start_first else UpdateOrder.STOP_FIRST
 
 
 def _order_and_obstacle(state: PassState, service: Service, slot: Slot) -> tuple[bool, str]:

@@ -217,3 +217,18 @@ services:
     assert planned["shop_web"]["replaced"] == 2
     assert project.run("plan", text % "b") == 0
     assert "change shop_web\n  dependency changed\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("placement", "order"), [("{}", "start-first"), ("{max_replicas_per_node: 1}", "stop-first")]
+)
+def test_a_plan_names_the_order_that_the_rollout_will_take(project, capsys, placement, order):
+    deploy = f"deploy: {{replicas: 3, placement: {placement}}}"
+    view = project.client.view
+    for node in view.sorted_nodes():
+        description = evolve(node.description, runtimes=(RuntimeKind.DOCKER,))
+        view = evolve(view, nodes=view.nodes.set(node.id, evolve(node, description=description)))
+    project.client.view = view
+    text = f"services: {{web: {{image: web, command: 'serve %s', ports: ['80:80'], {deploy}}}}}"
+    project.deploy(text % "a")
+    assert project.plan(text % "b", capsys)["services"][0]["order"] == order

@@ -29,7 +29,7 @@ from meshswarm.api.dashboard.models.words import (
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.why import summary_of
-from meshswarm.control.rollouts.turns import policy_of
+from meshswarm.control.rollouts.turns import policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
@@ -306,7 +306,8 @@ def _facts(view: View, service: Service) -> Iterator[Fact]:
     yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
     check = task.healthcheck
     yield Fact("Health", [f"checked every {check.interval_s:g} s"] if check else [])
-    yield Fact("Update", [] if spec.mode.is_job else [_policy(spec.update)])
+    update = with_order(view, spec, spec.update)
+    yield Fact("Update", [] if spec.mode.is_job else [_policy(update)])
     for name, amount in (("Limits", task.limits), ("Reserved", task.reservations)):
         cores = amount.nano_cpus / 1e9
         parts = [f"{cores:g} {'core' if cores == 1 else 'cores'}"] if cores else []

@@ -123,10 +123,12 @@ def update(
         after = evolve(after, task=evolve(after.task, image=before.task.image))
     spec = evolve(merged(before, after, present), stack=present.stack)
     spec = _with_project_mounts(spec, before, present)
+    updates = _with_named_order(spec.update, before.update, after.update)
+    rollbacks = _with_named_order(spec.rollback, before.rollback, after.rollback)
     spec = evolve(
         spec,
-        update=_with_monitor(spec.update, present.update),
-        rollback=_with_monitor(spec.rollback, present.rollback),
+        update=_with_monitor(updates, present.update),
+        rollback=_with_monitor(rollbacks, present.rollback),
     )
     _refuse(_beyond_runtime(present, spec))
     _check_schedule(spec)
@@ -142,6 +144,13 @@ def update(
         restarts=is_forced or spec.mode.is_job,  # Swarm runs a job again at each update
     )
     return command, found.warnings
+
+
+def _with_named_order(
+    policy: UpdatePolicy, shown: UpdatePolicy, posted: UpdatePolicy
+) -> UpdatePolicy:
+    """Return the policy so that an order which the client has changed always holds."""
+    return policy if shown.order is posted.order else evolve(policy, prefers_start_first=False)
 
 
 def _with_monitor(policy: UpdatePolicy, present: UpdatePolicy) -> UpdatePolicy:

@@ -5,6 +5,7 @@ import base64
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.replies import nanoseconds
 from meshswarm.api.docker.specs import names
+from meshswarm.control.rollouts.turns import with_order
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port
 from meshswarm.model.rollout import UpdatePolicy
@@ -21,8 +22,8 @@ def docker_spec(view: View, spec: ServiceSpec) -> Json:
         "Labels": labels_of(spec),
         "TaskTemplate": task_template(view, spec.task),
         "Mode": _mode(spec),
-        "UpdateConfig": _update_config(spec.update),
-        "RollbackConfig": _update_config(spec.rollback),
+        "UpdateConfig": _update_config(with_order(view, spec, spec.update)),
+        "RollbackConfig": _update_config(with_order(view, spec, spec.rollback)),
         "EndpointSpec": _given(Mode=spec.endpoint_mode.value, Ports=ports),
     }
 
