@@ -18,6 +18,7 @@ from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import Service
+from meshswarm.model.task import DesiredState
 
 RECOVERY_MS = 30_000
 """The least time for which a task must run in a slot that has failed, before the rollout trusts
@@ -49,13 +50,27 @@ def has_recovered(
     if rollout.reason is RolloutReason.TASKS_FAILED:
         return bool(suspects)  # the removal of the failed slots says nothing about the revision
     standing = standing_of(state, service, slots, counted)
-    if standing.busy:
+    if standing.busy or any(_was_stuck(slot, rollout) for slot in standing.outdated):
         return False
     if not standing.outdated:
         return _has_a_well_slot(state, service, slots)
     if unmet(state.view, service, for_rollout=True) is not None:
         return False
     return any(not obstacle(state, service, slot) for slot in standing.outdated[:MAX_OBSTACLES])
+
+
+def _was_stuck(slot: Slot, rollout: Rollout) -> bool:
+    """Return whether the slot's new task had a node, and was still fetching at the pause.
+
+    The pause has stopped that task, so nothing shows that the next one would be quicker.
+    """
+    return any(
+        task.revision == rollout.revision
+        and task.node_id is not None
+        and task.created_at_ms >= rollout.progressed_at_ms
+        and task.desired is DesiredState.SHUTDOWN
+        for task in slot.tasks
+    )
 
 
 def _has_a_well_slot(state: PassState, service: Service, slots: Sequence[Slot]) -> bool:

@@ -29,7 +29,7 @@ from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.services.dependencies import is_still_needed, unmet
 from meshswarm.control.services.handover import is_called_off, still_serving, waits_for_fetch
 from meshswarm.control.services.idle_slots import ServiceSlots
-from meshswarm.control.services.restart import Successor, successor
+from meshswarm.control.services.restart import Successor, successor, was_lost
 from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.ids import NodeId, ServiceId
@@ -265,9 +265,17 @@ def _add(
         for task in slot.dead
         if task.revision == turn.revision and task.created_at_ms >= since_ms
     ]
+    if service.spec.task.restart.condition is RestartCondition.NONE:
+        before = [task for task in before if _had_its_chance(task)]
     following: Successor | None = Successor(revision=turn.revision)
     if before:
         tried = evolve(slot, tasks=tuple(before))
         restart = service.spec.task.restart
         following = successor(tried, restart, turn.revision, state.now_ms)
     return None if following is None else draft(state, service, slot, following, replaces)
+
+
+def _had_its_chance(task: Task) -> bool:
+    """Return whether the ended task ran or failed, and was not just called off or lost."""
+    is_withdrawn = task.desired > DesiredState.RUNNING or was_lost(task)
+    return task.status.started_at_ms is not None or not is_withdrawn

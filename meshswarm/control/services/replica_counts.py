@@ -13,7 +13,7 @@ class Replicas(NamedTuple):
     """The counts that `service ls` and the metrics show."""
 
     desired: int
-    """For a global service, the number of its live tasks."""
+    """For a global service, the number of nodes with a live task."""
     running: int
     """A task whose node is down does not count: nobody knows whether it runs."""
     healthy: int
@@ -25,7 +25,8 @@ def replicas_of(view: View, service: Service, tasks: Iterable[Task]) -> Replicas
     running = [t for t in live if t.status.state is TaskState.RUNNING and not _is_cut_off(view, t)]
     desired, run = service.spec.replicas, view.runs.get(service.id)
     if service.spec.mode.is_global:
-        desired = len(live) + (0 if run is None else run.completed + run.failed)
+        nodes = {task.node_id for task in live}
+        desired = len(nodes) + (0 if run is None else run.completed + run.failed)
     return Replicas(desired, len(running), sum(task.is_healthy for task in running))
 
 

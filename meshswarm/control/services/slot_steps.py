@@ -10,7 +10,7 @@ from meshswarm.control.scheduling.followers import with_anchors
 from meshswarm.control.scheduling.loads import load_of
 from meshswarm.control.scheduling.preempt import make_room
 from meshswarm.control.services.restart import Successor, restart_of, successor
-from meshswarm.control.services.slots import Slot, slots_of, without_trials
+from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
 from meshswarm.control.volumes.transfer_locks import locked_nodes
 from meshswarm.ids import NodeId, TaskId, digest_id
 from meshswarm.model.node import Availability, Node
@@ -107,10 +107,13 @@ def keep(state: PassState, service: Service, slot: Slot) -> CreateTask | None:
     live = slot.live
     if live is None:
         rollout = state.view.rollouts.get(service.id)
-        tried = without_trials(slot) if rollout and rollout.phase.is_paused else slot
-        latest = tried.latest
+        is_paused = rollout is not None and rollout.phase.is_paused
+        tried = without_trials(slot) if is_paused else slot
+        latest, revision = tried.latest, service.revision
+        if is_paused and latest is not None and was_interrupted(latest):
+            revision = latest.revision
         spec = state.view.spec_of(latest).task if latest else service.spec.task
-        following = successor(tried, restart_of(service, spec), service.revision, state.now_ms)
+        following = successor(tried, restart_of(service, spec), revision, state.now_ms)
         return None if following is None else draft(state, service, slot, following)
     if live.is_ahead and slot.surplus:
         return None

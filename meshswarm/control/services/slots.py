@@ -7,7 +7,7 @@ from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
-from meshswarm.model.task import DesiredState, Task
+from meshswarm.model.task import DesiredState, Reason, Task
 
 
 @frozen(kw_only=True)
@@ -85,7 +85,7 @@ def without_trials(slot: Slot) -> Slot:
     """Return the slot without the tasks of another revision that its last working task outlived.
 
     They were tried beside that task, and failed. So the slot continues with the revision that
-    worked, if the task crashes or its host reboots while the rollout is paused.
+    worked, if the task crashes or is interrupted while the rollout is paused.
     """
     latest = slot.latest
     if latest is None or len(slot.tasks) == 1 or not latest.status.state.is_terminal:
@@ -93,10 +93,16 @@ def without_trials(slot: Slot) -> Slot:
     for count in range(len(slot.tasks) - 1, 0, -1):
         task = slot.tasks[count - 1]
         if task.revision != latest.revision:
-            has_run = task.status.started_at_ms is not None and task.desired is DesiredState.RUNNING
-            if has_run and task.version > latest.version and task.status.state.is_terminal:
+            has_ended = task.desired is DesiredState.RUNNING and task.status.state.is_terminal
+            has_outlived = task.status.started_at_ms is not None and task.version > latest.version
+            if has_outlived and (has_ended or was_interrupted(task)):
                 return evolve(slot, tasks=slot.tasks[:count])
     return slot
+
+
+def was_interrupted(task: Task) -> bool:
+    """Return whether the task was stopped for a transfer of volumes, or to make room."""
+    return task.ending in (Reason.VOLUME_TRANSFER, Reason.PREEMPTED)
 
 
 def _age(task: Task) -> tuple[int, bool, int, int, str]:

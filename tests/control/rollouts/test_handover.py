@@ -3,14 +3,20 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.cluster.clients.earlier_clients import earlier_delta, earlier_view, is_earlier_client
+from meshswarm.control.services.replica_counts import replicas_of
+from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Placement
 from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
-from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.commands import PauseRollout, PutService, UpdateNode
+from meshswarm.store.commands import PauseRollout, PutService, ResumeRollout, SetDesired, UpdateNode
+from meshswarm.store.feed import delta_of
+from meshswarm.store.versions import KnownTables
+from meshswarm.store.view import Table
 from tests.support.builders import node, task_spec
 from tests.support.model_world import ModelWorld
 
@@ -159,3 +165,68 @@ def test_slots_that_are_renewed_together_stay_spread():
     web.release()
     web.world.settle()
     assert sorted(task.node_id for task in web.live()) == sorted(2 * list(web.world.view.nodes))
+
+
+def test_a_service_that_never_restarts_is_released_after_a_pause():
+    web = Web(task={"restart": RestartPolicy(condition=RestartCondition.NONE)})
+    web.release()
+    web.world.propose(PauseRollout(service_id=web.id))
+    web.world.settle()
+    web.world.propose(ResumeRollout(service_id=web.id))
+    web.world.settle()
+    assert web.serving() == [2]
+
+
+@pytest.mark.parametrize("reason", [Reason.VOLUME_TRANSFER, Reason.PREEMPTED])
+def test_a_backup_or_a_preemption_does_not_bring_in_the_failed_release(reason):
+    web = Web(task={"mounts": DATA})
+    web.release()
+    web.report(web.new(), TaskState.REJECTED, Reason.IMAGE_NOT_FOUND)
+    web.world.propose(SetDesired(task_id=web.old.id, desired=DesiredState.SHUTDOWN, reason=reason))
+    web.world.settle()
+    assert web.serving() == [1]
+
+
+def test_a_fetch_that_outlasts_the_progress_deadline_pauses_the_rollout_for_good():
+    web = Web(update=UpdatePolicy(progress_deadline_s=60))
+    web.release()
+    web.report(web.new(), TaskState.PREPARING)
+    web.world.now_ms += 61_000
+    web.world.settle()
+    assert web.world.view.rollouts[web.id].phase is RolloutPhase.PAUSED
+    assert web.live() == [web.old]
+
+
+def test_the_preference_gives_way_to_a_follower():
+    """The follower stays with the old task, so the new one would get traffic without it."""
+    web = Web(update=PREFERRING)
+    follower = task_spec(runtime=RuntimeKind.DOCKER, image="side:1", network_service="web")
+    side = ServiceSpec(name="side", task=follower, depends_on=(Dependency(service="web"),))
+    web.world.propose(PutService(spec=side))
+    web.world.settle()
+    web.release()
+    assert web.new().desired is DesiredState.FETCHED
+
+
+def test_a_global_service_wants_one_task_a_node_during_a_handover():
+    web = Web(mode=Mode.GLOBAL)
+    web.release()
+    view = web.world.view
+    assert len(web.live()) == 3
+    assert replicas_of(view, view.services[web.id], view.tasks_of(web.id)) == (2, 2, 2)
+
+
+def test_a_client_of_release_0_3_sees_a_task_that_fetches_as_ready():
+    web = Web()
+    web.release()
+    view, key = web.world.view, web.new().id
+    assert view.tasks[key].desired is DesiredState.FETCHED
+    assert earlier_view(view).tasks[key].desired is DesiredState.READY
+    assert earlier_view(view).tasks[web.old.id] == web.old
+    delta = earlier_delta(delta_of(view, [(Table.TASKS, key)], frozenset(Table)))
+    assert [task.desired for task in delta.tasks] == [DesiredState.READY]
+
+
+def test_only_a_request_without_the_mark_is_from_release_0_3():
+    assert is_earlier_client({"tables": ["tasks"]})
+    assert not is_earlier_client(KnownTables().asked([Table.TASKS]))
