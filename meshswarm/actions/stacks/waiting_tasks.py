@@ -131,17 +131,25 @@ async def wake_users(
     }
     if not users:
         return
-    view = await client.read(Table.SERVICES, Table.TASKS)
-    stuck = {
-        task.service_name
-        for task in waiting(view, users)
-        if any(one.status.reason in _WITHOUT_IMAGE for one in view.tasks_of(task.service_id))
-    }
+    view = await client.read(Table.SERVICES, Table.TASKS, Table.ROLLOUTS)
+    stuck = {service for service in users if _lacked_image(view, service)}
     if not all(users[service] for service in stuck):
         await arrived()
     for service_name in sorted(stuck):
         with suppress(Denied):  # a key that is limited to stacks leaves the others alone
             await try_again(client, [service_name], tell)
+
+
+def _lacked_image(view: View, name: str) -> bool:
+    """Return whether a task or the rollout of the service waits, since a node had no image."""
+    service = view.service_named(name)
+    if service is None:
+        return False
+    rollout = view.rollouts.get(service.id)
+    lacking = [one for one in view.tasks_of(service.id) if one.status.reason in _WITHOUT_IMAGE]
+    if rollout is not None and rollout.has_failed:
+        return any(one.created_at_ms >= rollout.started_at_ms for one in lacking)
+    return bool(lacking and waiting(view, (name,)))
 
 
 def waiting(view: View, names: Collection[str]) -> list[Task]:

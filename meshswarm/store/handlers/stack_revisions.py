@@ -26,6 +26,7 @@ from meshswarm.store.lookups.stack_revisions import (
     latest_revision,
     restored_spec,
     revisions_of,
+    secrets_brought_back,
 )
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.transaction import Transaction
@@ -111,10 +112,22 @@ def revert_stack(transaction: Transaction, command: RevertStack) -> Effects:
     rollbacks cannot loop."""
     failed = _latest_at(transaction.view, command.name, command.version)
     target = find_revision(transaction.view, command.name, failed.fallback)
+    if replaced := _replaced_since(transaction.view, failed, target):
+        raise Conflict(f"revision {target.number} would bring back the replaced {listed(replaced)}")
     _settle(transaction, failed, RevisionOutcome.ROLLED_BACK, command.reason)
     _, revision = _restore(transaction, target, f"revision {failed.number} failed")
     _record(transaction, evolve(revision, by=""))
     return ()
+
+
+def _replaced_since(view: View, failed: StackRevision, target: StackRevision) -> list[str]:
+    """Return the secrets that were replaced after the failed deploy, and would come back."""
+    deployed = {(file.name, file.digest) for file in failed.files if file.kind is FileKind.SECRET}
+    return [
+        name
+        for name in secrets_brought_back(view, target)
+        if name in view.secrets and (name, view.secrets[name].digest) not in deployed
+    ]
 
 
 def _latest_at(view: View, stack: str, version: Version) -> StackRevision:

@@ -408,5 +408,7 @@ async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode):
             (one.source.removesuffix(".seed"), one.form) for one in cluster.task("web").files
         ]
         cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set("id-a", new))
-        assert "unchanged" == (await cluster.deploy())["shop_web"]
+        before = cluster.task("web")
+        await cluster.deploy()
+        assert before == cluster.task("web")
         assert cluster.has_said("`data/up` is kept apart from `data`")

@@ -19,6 +19,7 @@ from meshswarm.mesh.requests import Chunk
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.registry import NeededImage, Prefetch, PrefetchReport, images_needed
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
@@ -194,3 +195,16 @@ async def test_a_push_wakes_the_tasks_that_lacked_its_image(image, reason, is_wo
     await wake_users(cluster, "app:1", MANIFEST.digest, arrived, ignore)
     assert [RetryService(service_id=task.service_id)] * is_woken == cluster.proposed
     assert (is_woken and not is_pinned) == arrived.called
+
+
+async def test_a_push_resumes_a_rollout_that_was_paused_for_lack_of_its_image():
+    cluster = await Cluster().run_on_b()
+    await cluster.deploy(web="image: 'app:1'")
+    view = with_task(cluster.view, "t_web", 1, "b", TaskState.REJECTED, reason=Reason.PULL_FAILED)
+    [rollout] = view.rollouts.values()
+    paused = evolve(
+        rollout, phase=RolloutPhase.PAUSED, reason=RolloutReason.TASKS_FAILED, started_at_ms=0
+    )
+    cluster.view = evolve(view, rollouts=view.rollouts.set(rollout.service_id, paused))
+    await wake_users(cluster, "app:1", MANIFEST.digest, AsyncMock(), ignore)
+    assert cluster.view.rollouts[rollout.service_id].phase is RolloutPhase.UPDATING

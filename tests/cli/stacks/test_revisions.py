@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.model.file import FileKind
-from meshswarm.store.commands import PutConfig, PutStack
+from meshswarm.store.commands import PutConfig, PutSecret, PutStack
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
 
@@ -196,6 +196,17 @@ def test_the_cluster_never_brings_back_a_secret_that_was_replaced_before_the_dep
     assert shop.run("secret", "update", "shop_key", str(shop.folder / "new.txt")) == 0, shop.err
     assert shop.deploy(2, GOES_BACK, key="two", web="crash") == 1
     assert "revision 1 would bring back the replaced shop_key" in shop.err
+
+
+def test_the_cluster_never_brings_back_a_secret_that_was_replaced_during_the_deploy(shop):
+    shop.released(1)
+    assert shop.deploy(2, GOES_BACK, "--detach", web="crash") == 0, shop.err
+    old = shop.client.view.secrets["shop_key"]
+    new = PutSecret(name=old.name, sealed=b"new", digest=bytes(32), key_id=old.key_id)
+    shop.client.view = then(shop.client.view, new)
+    shop.rest()
+    assert shop.outcomes == ["succeeded", "failed"]
+    assert shop.client.view.secrets["shop_key"].digest == new.digest
 
 
 @pytest.mark.parametrize("other", ["stack", "config"])
