@@ -152,7 +152,7 @@ def _of_rollout(
     state: PassState, revision: StackRevision, service: Service, rollout: Rollout
 ) -> _Verdict:
     if rollout.phase.is_paused and rollout.reason not in _BY_USERS:
-        why = f"the rollout of {service.spec.name} is paused: {rollout.message}"
+        why = f"the rollout of {service.spec.name} failed: {rollout.message}"
         return _failed(state, revision, service, rollout.since_ms, why)
     return _UNDECIDED if rollout.is_under_way else _DONE
 

@@ -71,7 +71,7 @@ async def test_a_deploy_reports_its_steps_in_order_and_returns_its_result(client
     assert ("shop", DeployOutcome.DEPLOYED) == (result.stack, result.outcome)
     steps = dict.fromkeys(type(one) for one in events if not isinstance(one, Notice))
     assert [Proposing, Accepted, Applied, Progress, WaitEnded, Serving] == list(steps)
-    assert "stack shop runs as the file says" == str(events[-2])
+    assert "stack shop runs as the file says (stack revision 2)" == str(events[-2])
 
 
 async def test_a_plan_has_the_warnings_of_its_deploy(client, shop):

@@ -113,7 +113,7 @@ def test_deploy_waits_until_a_job_is_complete(tmp_path: Path, capsys: Capture) -
     assert capsys.readouterr().err.splitlines() == [
         "shop_migrate running: 0 of its slots are complete",
         "shop_migrate.1 complete on n1",
-        "stack shop runs as the file says",
+        "stack shop runs as the file says (stack revision 1)",
     ]
 
 

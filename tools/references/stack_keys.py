@@ -15,5 +15,6 @@ DIFFERENCE = {
     "kind": "`service`, `job`, `config` or `secret`",
     "name": "Its full name, or the path of a file of the project",
     "verb": "`added`, `removed` or `changed`",
-    "changes": "The changed values of a service or job, as `plan` prints them",
+    "changes": "The changed values of a service or job. `old` and `new` are null for "
+    "values that may be secret",
 }

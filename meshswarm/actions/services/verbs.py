@@ -14,7 +14,7 @@ from meshswarm.actions.events import Recorder, Result, Tell, ignore, note, warni
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
-from meshswarm.actions.stacks.rollback import secrets_in_words
+from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client

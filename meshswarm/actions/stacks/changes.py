@@ -1,5 +1,8 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
+import json
+import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -30,7 +33,10 @@ MAX_CHANGES = 6
 """The number of changes of a service that are described. The others are counted."""
 
 MAX_VALUE = 60
-"""Longer values are not shown, only that they changed."""
+"""A summary in one line says of longer values only that they changed."""
+
+CONFIDENTIAL = re.compile("environment|passw|secret|token|credential|auth", re.IGNORECASE)
+"""Values are never shown if one of the keys that lead to them matches."""
 
 FILES = "files"
 
@@ -43,7 +49,7 @@ _NOTHING = object()
 
 @frozen(kw_only=True)
 class Change:
-    """A changed value of a service. `old` and `new` are None if they are not shown."""
+    """A changed value of a service. `old` and `new` are None if they may be secret."""
 
     field: str
     """Such as `image`, `environment PASSWORD` or `limits.memory_bytes`."""
@@ -52,10 +58,18 @@ class Change:
     old: str | None = None
     new: str | None = None
 
+    @property
+    def is_long(self) -> bool:
+        """Return whether a value is too long or too nested for one line with the other."""
+        values = (self.old or "", self.new or "")
+        return any(len(value) > MAX_VALUE or value.startswith("[{") for value in values)
+
     def __str__(self) -> str:
         """Return the change in words: `image shop:1 -> shop:2`, `environment A added`."""
         if self.old is None or self.new is None:
             return f"{self.field} {self.verb}"
+        if self.is_long:
+            return f"{self.field} changed"
         return f"{self.field} {self.old} -> {self.new}"
 
 
@@ -98,6 +112,20 @@ def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
             numbers = f"{present.spec.replicas} -> {service.replicas}"
             why = "within its new limits" if service.autoscale else "as the file says"
             yield f"{service.name}: replicas {numbers}, {why}"
+
+
+def secret_changes(before: View, after: View, stack: str) -> Iterator[str]:
+    """Yield a sentence for each secret of which a service of the stack gets another version."""
+    for new in after.services_of(stack):
+        old = before.service_named(new.spec.name)
+        had = {use.source: use.version for use in _secrets(old.spec)} if old else {}
+        for name, version in {use.source: use.version for use in _secrets(new.spec)}.items():
+            if had.get(name, version) != version:
+                yield f"{new.spec.name} gets a new version of the secret {name}"
+
+
+def _secrets(spec: ServiceSpec) -> list[FileUse]:
+    return [use for use in spec.task.files if use.kind is FileKind.SECRET]
 
 
 def project_paths(*views: View) -> dict[str, str]:
@@ -213,18 +241,37 @@ def _change(path: Path, old: object, new: object) -> Change:
         case (first, name) if first == FILES:
             return Change(field=name, verb=verb)
         case ("task", *keys) | keys:
-            was, now = _text(old), _text(new)
-            if was is None or now is None or max(len(was), len(now)) > MAX_VALUE:
-                return Change(field=".".join(keys), verb="changed")
-            return Change(field=".".join(keys), verb=verb, old=was, new=now)
+            field, was, now = ".".join(keys), _text(old), _text(new)
+            if CONFIDENTIAL.search(field):
+                return Change(field=field, verb=verb)
+            return Change(field=field, verb=verb, old=was, new=now)
 
 
-def _text(value: object) -> str | None:
-    """Return the value for people, or None for a list that has more than strings."""
+def _text(value: object) -> str:
+    """Return the value as text: a list of strings as a shell reads it, other lists as JSON."""
+    if not isinstance(value, list):
+        return "none" if value is None else str(value)
+    if value and all(isinstance(item, str) for item in value):
+        return shlex.join(value)
+    return json.dumps(_public(value), default=str, ensure_ascii=False)
+
+
+def _public(value: object) -> object:
+    """Return the value without its empty parts, and with `(hidden)` for those that may be secret.
+
+    The options of a volume's driver can have the password of a share.
+    """
     if isinstance(value, list):
-        words = [item for item in value if isinstance(item, str)]
-        return repr(" ".join(words)) if len(words) == len(value) else None
-    return "none" if value is None else str(value)
+        return [_public(item) for item in value]
+    if not isinstance(value, Mapping):
+        return value
+    return {
+        key: "(hidden)"
+        if CONFIDENTIAL.search(key) or re.search("opt(ion)?s$", key)
+        else _public(part)
+        for key, part in value.items()
+        if part not in (None, "", [], {})
+    }
 
 
 def completed(view: View, stack: str) -> list[str]:

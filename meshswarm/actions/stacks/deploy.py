@@ -26,7 +26,7 @@ from meshswarm.actions.events import (
 )
 from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
 from meshswarm.actions.stacks import revisions
-from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes
+from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes, secret_changes
 from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
@@ -58,6 +58,13 @@ class Submitted:
     """The folders of the project whose volumes no task had used, by these volumes."""
     guarded: StackRevision | None = None
     """The new revision, if the cluster rolls the stack back when it fails."""
+    revision: int = 0
+    """The stack's revision once the cluster had accepted the deploy; 0 if it has none."""
+
+    @property
+    def revision_note(self) -> str:
+        """Return the end of a sentence that names the revision, if there is one."""
+        return f" (stack revision {self.revision})" if self.revision else ""
 
 
 async def deploy(
@@ -132,6 +139,8 @@ async def submit(
         if choices.project is not None:
             note_project(after, spec.name, choices.project)
         tell(Applied(before=before, after=after))
+        for line in secret_changes(before, after, spec.name):
+            tell(info(line))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         await try_again(client, with_same_tasks(before, spec.services, unchanged), tell)
     return Submitted(
@@ -140,6 +149,7 @@ async def submit(
         without_replicas=loaded.without_replicas,
         folders=new_volumes(before, loaded, spec),
         guarded=guarded,
+        revision=revisions.number_of(after, spec.name),
     )
 
 
@@ -155,7 +165,8 @@ async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: T
             return
         view = await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS)
     warn_of_names(view, name, tell=tell)
-    tell(info(f"stack {name} accepted; `meshswarm stack ps {name}` shows its progress"))
+    progress = f"`meshswarm stack ps {name}` shows its progress"
+    tell(info(f"stack {name} accepted; {progress}{stack.revision_note}"))
 
 
 async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Tell) -> None:
@@ -172,7 +183,10 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
     try:
         async with revisions.following_rollback(client, stack.guarded, wait_s, tell):
             await wait(client, goal, wait_s, tell)
-    except MeshswarmError:
+    except MeshswarmError as error:
+        await revisions.name_successor(client, error, spec.name, stack.revision)
+        if stack.guarded is None:
+            await revisions.add_way_back(client, error, spec.name, stack.revision)
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise
@@ -198,14 +212,16 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     spec = stack.spec
     resting = [
         f"{service.spec.name} is paused after its step: {rollout.well} of {service.spec.replicas} "
-        f"tasks have revision {rollout.revision}; `meshswarm service resume {service.spec.name}` "
-        "continues"
+        f"tasks have service revision {rollout.revision}; "
+        f"`meshswarm service resume {service.spec.name}` continues"
         for service in view.services_of(spec.name)
         if (rollout := view.rollouts.get(service.id)) is not None and rollout.phase.is_paused
     ]
     over = completed(view, spec.name)
     ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""
-    yield from resting or [f"stack {spec.name} runs as the file says{ended}"]
+    if resting and stack.revision:
+        yield f"stack {spec.name} is rolled out in part{stack.revision_note}"
+    yield from resting or [f"stack {spec.name} runs as the file says{stack.revision_note}{ended}"]
     for volume, folder in stack.folders.items():
         if nodes := nodes_running_on(view, spec.name, volume):
             yield whereabouts(volume, folder, nodes)

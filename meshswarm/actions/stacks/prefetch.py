@@ -93,7 +93,7 @@ class Search:
         """Yield each different failure, with its nodes."""
         nodes = [one for one in (*self.first, *self.others) if one.id in self.failures]
         for text in dict.fromkeys(self.failures[one.id] for one in nodes):
-            names = [one.name for one in nodes if self.failures[one.id] == text]
+            names = sorted(one.name for one in nodes if self.failures[one.id] == text)
             yield f"on {listed(names, most=3)}: {text}"
 
 
@@ -127,7 +127,8 @@ async def prefetch_images(
         raise MeshswarmError(
             f"no node can get {images} for {names}; {UNCHANGED}",
             details=list(dict.fromkeys(cause for one in refused for cause in one.causes())),
-            hint="correct the name in the file, or send the image: `meshswarm image push IMAGE`",
+            hint="correct the name in the file, or send the image: "
+            f"`meshswarm image push {refused[0].needed.image}`",
         )
     for search in searches:
         is_needed = not search.is_found or any(one.id in search.failures for one in search.first)

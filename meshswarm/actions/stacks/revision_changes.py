@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from attrs import evolve, fields, frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.stacks.changes import Change, changes_of
 from meshswarm.compose.convert.project_files import PATH_LABEL
@@ -64,6 +64,4 @@ def _changes(was: Part | None, now: Part | None, paths: dict[str, str]) -> Itera
         yield from changes_of(was, now, paths)
     elif isinstance(was, JobSpec) and isinstance(now, JobSpec):
         yield from changes_of(was.service, now.service, paths)
-        for name in (field.name for field in fields(JobSpec) if field.name != "service"):
-            if getattr(was, name) != getattr(now, name):
-                yield Change(field=name, verb="changed")
+        yield from changes_of(evolve(was, service=now.service), now, paths)

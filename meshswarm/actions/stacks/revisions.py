@@ -3,7 +3,7 @@
 import asyncio
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 
 from attrs import evolve
@@ -15,9 +15,19 @@ from meshswarm.actions.waiting.slots import Goal, slot_name
 from meshswarm.actions.waiting.wait import TABLES, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import MeshswarmError, RolledBack, Unavailable, WaitTimedOut
+from meshswarm.errors import (
+    Conflict,
+    MeshswarmError,
+    NotFound,
+    RolledBack,
+    Unavailable,
+    WaitTimedOut,
+)
+from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
+from meshswarm.model.file import FileKind
 from meshswarm.model.node import NodeRole
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionNote,
@@ -28,7 +38,12 @@ from meshswarm.model.stack_revision import (
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.stack_revisions import check_latest
-from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.lookups.stack_revisions import (
+    latest_revision,
+    migrations_of,
+    revision_before,
+    revisions_of,
+)
 from meshswarm.store.versions import WITH_STACK_REVISIONS, behind
 from meshswarm.store.view import Table, View
 
@@ -43,7 +58,7 @@ async def with_base(client: Client, stack: str, choices: Choices) -> Choices:
     none."""
     if choices.builds_on is not None:
         return choices
-    return evolve(choices, builds_on=_number(await client.read(Table.STACKS), stack))
+    return evolve(choices, builds_on=number_of(await client.read(Table.STACKS), stack))
 
 
 async def put_command(
@@ -70,7 +85,7 @@ async def put_command(
         rollback_on_failure=goes_back,
         without_replicas=tuple(sorted(loaded.without_replicas)),
     )
-    builds_on = _number(before, spec.name) if choices.builds_on is None else choices.builds_on
+    builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
     if loaded.files:
         check_latest(await client.read(Table.STACKS), spec.name, builds_on)
     return PutStack(spec=spec, note=said, builds_on=builds_on)
@@ -81,7 +96,8 @@ def with_files(command: PutStack, versions: Mapping[str, Version]) -> PutStack:
     return command if command.note is None else evolve(command, file_versions=versions)
 
 
-def _number(view: View, stack: str) -> int:
+def number_of(view: View, stack: str) -> int:
+    """Return the number of the stack's latest revision; 0 if it has none."""
     return view.stacks[stack].revision if stack in view.stacks else 0
 
 
@@ -111,6 +127,84 @@ async def guarded_revision(client: Client, command: PutStack, tell: Tell) -> Sta
     if revision.no_fallback:
         tell(warning(f"the stack is not rolled back if this deploy fails: {revision.no_fallback}"))
     return revision if revision.fallback else None
+
+
+async def name_successor(client: Client, error: MeshswarmError, stack: str, number: int) -> None:
+    """If a later revision has caused this conflict, make the error name that revision."""
+    if not number or not isinstance(error, Conflict):
+        return
+    latest = latest_revision(await client.read(*HISTORY), stack)
+    if latest is None or latest.number == number:
+        return
+    about = [text for text in (latest.note.message, latest.by and f"by {latest.by}") if text]
+    said = f" ({', '.join(about)})" if about else ""
+    error.details = (error.message, *error.details)
+    error.message = f"stack revision {latest.number}{said} has superseded this deploy"
+    error.hint = f"meshswarm stack history {stack}"
+
+
+def secrets_in_words(secrets: tuple[str, ...]) -> str:
+    """Return the sentence that says which replaced secrets a rollback brings back."""
+    noun = "secret" if len(secrets) == 1 else "secrets"
+    return f"this rollback brings back the replaced {noun} {listed(secrets)}"
+
+
+def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ...]:
+    """Return the secrets of both revisions to which the rollback gives another content."""
+    had = {(file.name, file.digest) for file in left.files if file.kind is FileKind.SECRET}
+    has = {(file.name, file.digest) for file in back.files if file.kind is FileKind.SECRET}
+    return tuple(sorted({name for name, _ in has - had} & {name for name, _ in had}))
+
+
+async def add_way_back(client: Client, error: MeshswarmError, stack: str, number: int) -> None:
+    """Add `stack rollback` to the hint of a failed deploy, if an earlier revision has succeeded."""
+    if number < 2 or isinstance(error, Conflict | Unavailable | WaitTimedOut):
+        return
+    view = await client.read(*HISTORY)
+    if number_of(view, stack) != number:  # another deploy has come since
+        return
+    try:
+        good = revision_before(view, stack)
+    except (Conflict, NotFound):
+        return
+    way = (
+        f"to return all services from stack revision {number} to {good.number}: "
+        f"meshswarm stack rollback {stack}"
+    )
+    error.hint = f"{error.hint}; {way}" if error.hint else way
+
+
+def migration_notes(
+    view: View, target: StackRevision, restored: StackSpec, left: Iterable[ServiceSpec]
+) -> Iterator[str]:
+    """Yield what a rollback to `target` does to the migrations among the services that it leaves.
+
+    `restored` is the stack that the rollback asks for.
+    """
+    present = {spec.name: spec.task for spec in left}
+    wanted = {spec.name: spec.task for spec in restored.services}
+    deploys = [row for row in revisions_of(view, restored.name) if not row.restores]
+    for old in migrations_of(target.spec):
+        if old.task != wanted[old.name]:
+            yield f"{old.name} has completed, so it keeps its version and does not run again"
+        elif old.task != present.get(old.name):
+            origins = (
+                row
+                for row in reversed(deploys)
+                if row.number <= target.number
+                if any(one.name == old.name and one.task == old.task for one in row.spec.services)
+            )
+            origin = next(origins, target)
+            was_given_up = origin.outcome is RevisionOutcome.ROLLED_BACK
+            yield (
+                f"{old.name} has not completed, so its version of stack revision {origin.number} "
+                "runs again"
+                + (
+                    "; that revision was rolled back, but its migration stayed"
+                    if was_given_up
+                    else ""
+                )
+            )
 
 
 @asynccontextmanager
@@ -170,20 +264,35 @@ async def _follow(
     failed = view.stack_revisions.get(revision.key)
     if failed is None or failed.outcome is not RevisionOutcome.ROLLED_BACK:
         return
-    tell(info(f"revision {failed.number} failed; {name} returns to revision {failed.fallback}"))
+    tell(info(f"stack revision {failed.number} failed; {name} returns to {failed.fallback}"))
     details = await _last_words(client, failed, tell)
     back = latest_revision(view, name)
     if back is not None and back.number == failed.number + 1:
+        if (
+            target := view.stack_revisions.get(stack_revision_key(name, back.restores))
+        ) is not None:
+            for line in migration_notes(view, target, back.spec, failed.spec.services):
+                tell(note(line))
+        if secrets := _returned_secrets(failed, back):
+            tell(warning(secrets_in_words(secrets)))
         try:
             await wait(client, goal_of(back.spec, failed.spec), wait_s, tell)
         except MeshswarmError as error:
-            error.details += (f"revision {failed.number} was given up: {failed.reason}", *details)
+            given_up = f"stack revision {failed.number} was given up: {failed.reason}"
+            error.details += (given_up, *details)
             raise
+        tell(info(runs_again(name, failed.fallback, back.number)))
     raise RolledBack(
         f"stack {name} was rolled back to revision {failed.fallback}: {failed.reason}",
         details=details,
         hint=f"meshswarm stack diff {name} {failed.fallback} {failed.number}",
     )
+
+
+def runs_again(stack: str, restored: int, number: int) -> str:
+    """Return the sentence that ends a rollback, which has made the revision `number`."""
+    now = f", now as stack revision {number}" if number != restored else ""
+    return f"stack {stack} runs its revision {restored} again{now}"
 
 
 async def _last_words(client: Client, revision: StackRevision, tell: Tell) -> list[str]:

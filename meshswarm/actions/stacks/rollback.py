@@ -15,20 +15,35 @@ from meshswarm.actions.events import (
     note,
     warning,
 )
-from meshswarm.actions.stacks.revisions import HISTORY, goal_of
-from meshswarm.actions.waiting.wait import TABLES, WAIT_S, wait
+from meshswarm.actions.stacks.revisions import (
+    HISTORY,
+    goal_of,
+    migration_notes,
+    number_of,
+    runs_again,
+    secrets_in_words,
+)
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
+from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
+    latest_revision,
     restored_spec,
     revision_before,
     secrets_brought_back,
 )
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
+
+SECRETS_HINT = (
+    "nothing was changed; add --yes unless the old content has leaked or no longer works; "
+    "to keep the new secret, deploy the earlier Compose file with it"
+)
 
 
 @frozen(kw_only=True)
@@ -41,10 +56,14 @@ class PlannedRollback:
     """The secrets whose replaced contents would come back."""
 
 
-def secrets_in_words(secrets: tuple[str, ...]) -> str:
-    """Return the sentence that says which replaced secrets a rollback brings back."""
-    noun = "secret" if len(secrets) == 1 else "secrets"
-    return f"this rollback brings back the replaced {noun} {listed(secrets)}"
+def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
+    """Return the services whose tasks are no longer as the revision has them."""
+    return [
+        spec.name
+        for spec in revision.spec.services
+        if (present := view.service_named(spec.name)) is not None
+        if not is_as_asked(spec.task, present.spec.task)
+    ]
 
 
 async def plan_rollback(
@@ -57,15 +76,29 @@ async def plan_rollback(
     """
     tables = (*before.TABLES, *TABLES, *HISTORY, Table.SECRETS, Table.KEPT_FILES)
     view = await client.read(*dict.fromkeys(tables))
+    left = latest_revision(view, stack)
+    if left is None and number_of(view, stack):
+        raise Conflict(
+            f"this key is limited to other stacks, and cannot read the revisions of {stack}"
+        )
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
     latest = view.stacks[stack].revision
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
     spec = restored_spec(view, target)
     async with rights_first(client, command):
         before.check_stack(view, spec, tell)
-    for old, kept in zip(target.spec.services, spec.services, strict=True):
-        if old.task != kept.task:
-            tell(note(f"{old.name} has completed, so it keeps its version and does not run again"))
+    said = f" ({target.note.message})" if target.note.message else ""
+    tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
+    is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED
+    if to is None and left is not None and is_good and (names := _changed_by_hand(view, left)):
+        tell(
+            note(
+                f"{listed(names)} changed after stack revision {latest}; to undo only that: "
+                f"meshswarm stack rollback {stack} --to {latest}"
+            )
+        )
+    for line in migration_notes(view, target, spec, (one.spec for one in view.services_of(stack))):
+        tell(note(line))
     secrets = tuple(secrets_brought_back(view, target))
     return PlannedRollback(command=command, spec=spec, secrets=secrets)
 
@@ -84,16 +117,20 @@ async def roll_back(
     """
     record, name, number = Recorder(tell), plan.command.name, plan.command.to
     if plan.secrets and not with_secrets:
-        raise Conflict(secrets_in_words(plan.secrets), hint="nothing was changed; add --yes")
+        raise Conflict(secrets_in_words(plan.secrets), hint=SECRETS_HINT)
     if plan.secrets:
         record(warning(secrets_in_words(plan.secrets)))
     record(Proposing())
     effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))
+    if all(effect == "unchanged" for _, effect in effects):
+        record(note(f"the services are already as in stack revision {number}"))
     if wait_s is None:
-        record(info(f"stack {name} returns to revision {number}"))
+        record(info(f"stack {name} returns to its revision {number}"))
         return record.result
+    with change_accepted():
+        made = number_of(await client.read(Table.STACKS), name)
     gone = frozenset(one for one, effect in effects if effect == "removed")
     await wait(client, evolve(goal_of(plan.spec), gone=gone), wait_s, record)
-    record(info(f"stack {name} runs as revision {number} says"))
+    record(info(runs_again(name, number, made)))
     return record.result

@@ -35,11 +35,11 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
         if is_as_asked(wanted, service.spec.task) and not went_back:
             continue
         if phase is RolloutPhase.ROLLED_BACK:
-            where = f"{name} was rolled back to revision {service.revision}"
+            where = f"{name} was rolled back to service revision {service.revision}"
             return RolledBack(f"{where}: {said}", hint=_where_to_look(view, name))
         if not phase.goes_back:
             return Conflict(
-                f"somebody else changed {name} meanwhile, to revision {service.revision}",
+                f"somebody else changed {name} meanwhile, to service revision {service.revision}",
                 hint=f"meshswarm service inspect {name}",
             )
     return None

@@ -114,7 +114,7 @@ class SlotProgress:
             verb = "runs" if self.task.is_live else "ran"
             if self.task.status.state is TaskState.REJECTED:
                 verb = "could not start"
-            state = f"{verb} revision {self.task.revision}"
+            state = f"{verb} service revision {self.task.revision}"
         times = f" {self.failures} times" if self.failures > 1 else ""
         where = f" on {self.node}" if self.node else ""
         why = f": {self.why}" if self.why else ""
@@ -258,8 +258,8 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
         name=service.spec.name,
         service=service.spec.name,
         state=phase.value.replace("_", " "),
-        why=f"{rollout.well} of {len(slots)} slots have revision {rollout.revision} and are healthy"
-        f"{failed}{said}",
+        why=f"{rollout.well} of {len(slots)} slots have service revision {rollout.revision} "
+        f"and are healthy{failed}{said}",
         is_done=goal.is_step and is_step_done(rollout),
         needs=held.needed if held else "",
     )
@@ -430,7 +430,7 @@ def _state(task: Task) -> str:
 def _why(task: Task, others: Sequence[Task]) -> str:
     """Return the task's own explanation."""
     if others and task.is_healthy:
-        return "the task that it replaces still stops"
+        return "the task that it replaces is still stopping"
     return task.status.message or task.status.reason.value.replace("_", " ")
 
 

@@ -20,7 +20,6 @@ from meshswarm.cli.stacks.revision_options import Message, RollbackOnFailure
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
-    Detach,
     Format,
     Options,
     Output,
@@ -40,6 +39,14 @@ Replace = Annotated[
     typer.Option(
         "--replace",
         help="Remove another project that has the same name, and deploy this one in its place.",
+    ),
+]
+DetachDeploy = Annotated[
+    bool,
+    typer.Option(
+        "--detach",
+        "-d",
+        help="Do not wait for the rollout. A stack that exists still waits for its new images.",
     ),
 ]
 DryRun = Annotated[
@@ -63,7 +70,7 @@ def deploy(
     with_logins: WithRegistryAuth = False,
     build: Rebuild = None,
     build_on: BuildOn = None,
-    detach: Detach = False,
+    detach: DetachDeploy = False,
     timeout: Timeout = WAIT_S,
     dry_run: DryRun = False,
     output: Output = None,

@@ -70,10 +70,15 @@ def _is_for_programs(options: Options) -> bool:
 
 def _show(options: Options, report: DeployReport) -> None:
     for service in report.services:
-        if service.addresses:
-            say(f"{service.name} answers at {_in_words(service.addresses)}")
+        say_addresses(service.name, service.addresses)
     if _is_for_programs(options):
         show_document(options, document(report))
+
+
+def say_addresses(service: str, addresses: Sequence[Address]) -> None:
+    """Tell people where the service answers, if it has addresses."""
+    if addresses:
+        say(f"{service} answers at {_in_words(addresses)}")
 
 
 def _in_words(addresses: Sequence[Address]) -> str:

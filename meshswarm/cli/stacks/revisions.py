@@ -4,12 +4,16 @@ import sys
 from functools import partial
 from typing import Annotated
 
+import attrs
 import typer
 
+from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.actions.stacks.revision_changes import differences
-from meshswarm.actions.stacks.revisions import HISTORY
-from meshswarm.actions.stacks.rollback import plan_rollback, roll_back, secrets_in_words
+from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
+from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
+from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.stacks.ending import say_addresses
 from meshswarm.cli.stacks.revision_options import Message, Yes, confirm
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.messages import say
@@ -22,6 +26,7 @@ from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
+from meshswarm.store.view import Table
 
 SHORT_COMMIT = 10
 """The characters of a commit's name that the table shows."""
@@ -41,9 +46,30 @@ def revision_row(revision: StackRevision) -> Row:
     }
 
 
-def _notes(row: Row) -> str:
+def _notes(rows: list[Row], row: Row) -> str:
+    """Return what a revision restores, back to the deploy that made it, and its texts."""
+    restored = {one["revision"]: one["restores"] for one in rows}
+    origin = row["restores"]
+    while restored.get(origin):
+        origin = restored[origin]
     restores = f"rollback to {row['restores']}" if row["restores"] else ""
+    restores += f", which restored {origin}" if origin != row["restores"] else ""
     return "; ".join(str(part) for part in (restores, row["message"], row["reason"]) if part)
+
+
+def _without_defaults(value: object) -> object:
+    """Return `plain(value)` without the attributes that have their defaults."""
+    if isinstance(value, tuple):
+        return [_without_defaults(item) for item in value]
+    kind = type(value)
+    if not attrs.has(kind):
+        return plain(value)
+    shown = {}
+    for field in attrs.fields(kind):
+        part = getattr(value, field.name)
+        if part != field.default and (inner := _without_defaults(part)) != {}:
+            shown[field.name] = inner
+    return shown
 
 
 def history(
@@ -52,7 +78,8 @@ def history(
     revision: Annotated[
         int | None,
         typer.Argument(
-            help="Print this revision with its resolved services and jobs.",
+            help="Print this revision with its resolved services and jobs. "
+            "Only -o yaml and -o json include the defaults.",
             metavar="[REVISION]",
             min=1,
             show_default="a list of all",
@@ -68,7 +95,9 @@ def history(
     view = ask(options, lambda client: client.read(*HISTORY))
     if revision is not None:
         found = find_revision(view, stack, revision)
-        show_document(options, {**revision_row(found), "spec": plain(found.spec)})
+        is_whole = options.format in (Format.JSON, Format.YAML)
+        spec = plain(found.spec) if is_whole else _without_defaults(found.spec)
+        show_document(options, {**revision_row(found), "spec": spec})
         return
     if stack not in view.stacks:
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
@@ -77,12 +106,18 @@ def history(
     if view.stacks[stack].revision:
         empty = f"this key is limited to other stacks, and cannot read the revisions of {stack}"
     columns = (
-        Column("REVISION", "revision", is_kept=True),
-        Column("CREATED", "created"),
-        Column("BY", "by"),
+        Column(
+            "REVISION",
+            lambda row: f"{row['revision']} (present)" if row == rows[-1] else row["revision"],
+            is_kept=True,
+        ),
+        Column(
+            "CREATED (UTC)", lambda row: str(row["created"] or "")[:16].replace("T", " ") or None
+        ),
+        Column("BY", lambda row: row["by"] or ("the cluster" if row["restores"] else None)),
         Column("COMMIT", lambda row: str(row["commit"] or "")[:SHORT_COMMIT] or None),
-        Column("OUTCOME", "outcome", is_kept=True),
-        Column("MESSAGE", _notes, is_note=True),
+        Column("OUTCOME", lambda row: str(row["outcome"]).replace("_", " "), is_kept=True),
+        Column("MESSAGE", partial(_notes, rows), is_note=True),
     )
     show(options, Listing(columns=columns, rows=rows, name_key="revision", if_empty=empty))
 
@@ -115,6 +150,8 @@ def diff(
         return
     if not found:
         say(f"revisions {first.number} and {second.number} do not differ")
+    elif new is None:
+        say(f"from stack revision {first.number} to the latest, {second.number}:")
     for one in found:
         if options.format is Format.NAME:
             print(plain_line(one.name))
@@ -122,6 +159,8 @@ def diff(
         print(plain_line(f"{one.kind} {one.name} {one.verb}"))
         for change in one.changes:
             print(f"  {plain_line(str(change))}")
+            if change.is_long:
+                print(f"    - {plain_line(change.old or '')}\n    + {plain_line(change.new or '')}")
 
 
 def rollback(
@@ -132,7 +171,7 @@ def rollback(
         typer.Option(
             metavar="REVISION",
             min=1,
-            help="The revision to return to. `stack history` lists them.",
+            help="The stack revision to return to. `stack history` lists them.",
             show_default="the last one that succeeded before the present one",
         ),
     ] = None,
@@ -158,3 +197,7 @@ def rollback(
     wait_s = None if detach else timeout
     action = partial(roll_back, plan=plan, with_secrets=yes, wait_s=wait_s)
     act(options, action, f"meshswarm stack ps {stack}")
+    if not detach:
+        view = ask(options, lambda client: client.read(*TABLES, Table.HTTP_ENTRIES))
+        for name, addresses in sorted(addresses_of(view, stack).items()):
+            say_addresses(name, addresses)

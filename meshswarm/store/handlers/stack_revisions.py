@@ -162,7 +162,7 @@ def _restore(
         if service.id in before.services and before.services[service.id].revision != (
             service.revision
         ):
-            why = f"stack {name} returns to its revision {target.number}"
+            why = f"{name} returns to stack revision {target.number}"
             rollouts.turn_into_rollback(transaction, service, why)
     note = evolve(target.note, message=message, rollback_on_failure=False)
     return (*effects, *restored), evolve(_revision(transaction, spec, note), restores=target.number)

@@ -68,24 +68,30 @@ def revision_before(view: View, stack: str) -> StackRevision:
     return found
 
 
+def migrations_of(stack: StackSpec) -> list[ServiceSpec]:
+    """Return the services in the mode of a job, and those whose completion another one awaits."""
+    awaited = {
+        dependency.service
+        for service in stack.services
+        for dependency in service.depends_on
+        if dependency.condition is Condition.COMPLETED
+    }
+    return [spec for spec in stack.services if spec.mode.is_job or spec.name in awaited]
+
+
 def restored_spec(view: View, revision: StackRevision) -> StackSpec:
     """Return the stack that a rollback to the revision asks for.
 
     A migration that has completed keeps its present version, and so does not run again: its old
     version would meet data that it does not know.
     """
-    awaited = {
-        dependency.service
-        for service in revision.spec.services
-        for dependency in service.depends_on
-        if dependency.condition is Condition.COMPLETED
-    }
+    migrations = {spec.name for spec in migrations_of(revision.spec)}
 
     def restored(spec: ServiceSpec) -> ServiceSpec:
         present = view.service_named(spec.name)
         if present is None or (present.spec.mode, present.spec.stack) != (spec.mode, spec.stack):
             return spec
-        if (spec.mode.is_job or spec.name in awaited) and _has_completed(view, present):
+        if spec.name in migrations and _has_completed(view, present):
             return evolve(spec, task=present.spec.task, replicas=present.spec.replicas)
         if spec.name in revision.note.without_replicas:
             return evolve(spec, replicas=present.spec.replicas)

@@ -101,7 +101,7 @@ async def test_an_image_that_no_node_gets_changes_nothing(of_c):
     cluster.answers = {"a": "no such tag", "b": "no such tag", "c": of_c}
     with pytest.raises(MeshswarmError, match="app:2 for t_web; nothing was changed") as raised:
         await cluster.deploy(web=NEW)
-    nodes = "b and a" if of_c == "away" else "b, a and c"
+    nodes = "a and b" if of_c == "away" else "a, b and c"
     assert [f"on {nodes}: no such tag"] == list(raised.value.details)
     assert (1, []) == (raised.value.exit_code, cluster.proposed)
 

@@ -92,7 +92,7 @@ def test_deploy_waits_until_every_slot_runs(
     assert err.splitlines() == [
         "blog_web.1 running on n1",
         "blog_web.2 running on n1",
-        "stack blog runs as the file says",
+        "stack blog runs as the file says (stack revision 1)",
     ]
 
 
@@ -334,7 +334,7 @@ def test_a_predecessor_that_still_stops_is_waited_for() -> None:
     [old] = view.tasks.values()
     view = then(view, SetDesired(task_id=old.id, desired=DesiredState.SHUTDOWN))
     view = with_task(view, "shop_web", 1, "n2", TaskState.RUNNING)
-    assert lines(view) == ["shop_web.1 running on n2: the task that it replaces still stops"]
+    assert lines(view) == ["shop_web.1 running on n2: the task that it replaces is still stopping"]
     assert not is_reached(progress(view, WEB))
 
 

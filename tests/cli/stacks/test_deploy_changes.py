@@ -142,7 +142,7 @@ def test_what_completes_is_told_as_completed(
 """
     assert deploy(client, tmp_path, text) == 0
     assert capsys.readouterr().err.splitlines()[-1] == (
-        "stack shop runs as the file says; shop_migrate has completed"
+        "stack shop runs as the file says (stack revision 1); shop_migrate has completed"
     )
 
 

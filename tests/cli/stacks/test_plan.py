@@ -81,7 +81,7 @@ def test_a_change_tells_its_values_and_what_is_replaced(project, capsys):
     assert project.run("plan", WEB % ("b", 2)) == 0
     assert capsys.readouterr().out.splitlines() == [
         "change shop_web",
-        "  command 'serve a' -> 'serve b'",
+        "  command serve a -> serve b",
         "  replaces 2 tasks, 1 at a time, stop-first",
     ]
 
@@ -118,7 +118,7 @@ def test_the_keys_for_programs_are_stable(project, capsys):
                 "name": "shop_web",
                 "action": "change",
                 "changes": [
-                    {"field": "command", "verb": "changed", "old": "'serve a'", "new": "'serve b'"}
+                    {"field": "command", "verb": "changed", "old": "serve a", "new": "serve b"}
                 ],
                 "replaced": 1,
                 "at_once": 1,

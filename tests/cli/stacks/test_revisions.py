@@ -56,9 +56,9 @@ secrets: {{key: {{file: key.txt}}}}
         for _ in range(seconds):
             self.client.view = running(self.client.view)
 
-    def released(self, *versions, **parts):
+    def released(self, *versions, flags=(), **parts):
         for version in versions:
-            assert self.deploy(version, **parts) == 0, self.err
+            assert self.deploy(version, *flags, **parts) == 0, self.err
             self.rest(2)
 
     def version_of(self, name):
@@ -99,7 +99,7 @@ def test_a_diff_names_what_changed_without_values(shop):
     shop.released(2, web="faster", key="two", more=f"mail: {{{PROCESS}, command: [send]}}")
     assert shop.run("stack", "diff", "shop", "1", "2") == 0
     lines = shop.out.splitlines()
-    assert "  command 'serve' -> 'faster'" in lines
+    assert "  command serve -> faster" in lines
     assert "  environment VERSION changed" in lines
     named = {"service shop_mail added", "job shop_report changed", "secret shop_key changed"}
     assert named <= set(lines)
@@ -157,8 +157,79 @@ def test_without_the_option_a_failed_deploy_stays(shop):
     assert shop.deploy(2, web="crash") == 1
     shop.rest(2)
     assert shop.outcomes == ["succeeded", "failed"]
+    assert shop.err.endswith("from stack revision 2 to 1: meshswarm stack rollback shop\n")
     assert shop.run("stack", "rollback", "shop") == 0, shop.err
+    assert "stack shop runs its revision 1 again, now as stack revision 3" in shop.err
     assert shop.version_of("web") == "1"
+
+
+def test_a_diff_shows_long_values_but_none_that_may_be_secret(shop):
+    long = "x" * 70
+    for word in ("one", "two"):
+        labels = f"labels: {{api-token: hunter{word}}}"
+        mail = f"mail: {{image: mail, {labels}, volumes: ['{word}:/d']}}"
+        cifs = f"{{driver_opts: {{type: cifs, device: //a/b, o: 'password=hunter{word}'}}}}"
+        shop.released(
+            1,
+            web=f"serve, 'a {word}', {long}",
+            key=f"hunter{word}",
+            more=mail,
+            top=f"volumes: {{{word}: {cifs}}}",
+            flags=("-d",),
+        )
+    assert "shop_web gets a new version of the secret shop_key" in shop.err
+    assert shop.run("stack", "diff", "shop", "1") == 0
+    assert (
+        f"  command changed\n    - serve 'a one' {long}\n    + serve 'a two' {long}\n" in shop.out
+    )
+    assert shop.run("stack", "diff", "shop", "1", "-o", "json") == 0
+    changes = {one["field"]: one for row in json.loads(shop.out) for one in row["changes"]}
+    assert changes["command"]["new"] == f"serve 'a two' {long}"
+    assert "shop_two" in changes["mounts"]["new"]
+    assert "hunter" not in shop.out
+
+
+def test_an_automatic_rollback_says_what_happens_to_the_migration(shop):
+    shop.released(1)
+    assert shop.deploy(2, GOES_BACK, web="crash") == 9
+    assert "shop_migrate has completed, so it keeps its version" in shop.err
+    shop.rest()
+    assert shop.deploy(3, GOES_BACK, migrate="crash") == 9
+    assert "its version of stack revision 2 runs again; that revision was rolled back" in shop.err
+    assert shop.run("stack", "history", "shop") == 0
+    assert shop.out.splitlines()[-1].startswith("5 (present)")
+    assert "rollback to 3, which restored 1" in shop.out
+    assert shop.run("stack", "history", "shop", "2") == 0
+    assert "crash" in shop.out
+    assert "nano_cpus" not in shop.out
+
+
+def test_an_automatic_rollback_names_the_secret_that_returns(shop):
+    shop.released(1)
+    assert shop.deploy(2, GOES_BACK, web="crash", key="two") == 9
+    assert "warning: this rollback brings back the replaced secret shop_key" in shop.err
+
+
+def test_a_rollback_says_where_it_goes_and_how_to_undo_only_a_change_by_hand(shop):
+    shop.released(1, 2)
+    assert shop.run("service", "update", "shop_worker", "--env-add", "A=1") == 0
+    assert shop.run("stack", "rollback", "shop") == 0
+    assert shop.err.splitlines()[:2] == [
+        "rolling shop back from stack revision 2 to 1",
+        "note: shop_worker changed after stack revision 2; "
+        "to undo only that: meshswarm stack rollback shop --to 2",
+    ]
+
+
+def test_a_superseded_deploy_names_the_later_revision(shop):
+    shop.released(1)
+    first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
+    other = evolve(first, note=evolve(first.note, message="mine"), builds_on=2, file_versions={})
+    shop.client.on_change = lambda view: (
+        then(view, other) if view.stacks["shop"].revision == 2 else running(view)
+    )
+    assert shop.deploy(2) == 6
+    assert "error: stack revision 3 (mine" in shop.err
 
 
 class Terminal(io.StringIO):

@@ -10,7 +10,7 @@ import typer
 
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services import verbs
-from meshswarm.actions.stacks.rollback import secrets_in_words
+from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.registries.options import Pull, ResolveImage, WithRegistryAuth
 from meshswarm.cli.services.update import flags, spec_edits
@@ -79,7 +79,7 @@ def rollback(
         typer.Option(
             metavar="REVISION",
             min=1,
-            help="The revision to return to. `service inspect` lists the kept revisions.",
+            help="The service revision to return to. `service inspect` lists the kept revisions.",
             show_default="the one before the last rollout",
         ),
     ] = None,
