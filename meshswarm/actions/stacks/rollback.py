@@ -25,7 +25,7 @@ from meshswarm.actions.stacks.revisions import (
 )
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
@@ -76,6 +76,13 @@ async def plan_rollback(
     """
     tables = (*before.TABLES, *TABLES, *HISTORY, Table.SECRETS, Table.KEPT_FILES)
     view = await client.read(*dict.fromkeys(tables))
+    if stack not in view.stacks and (service := view.service_named(stack)) is not None:
+        own = service.spec.stack
+        whole = f", or for its whole stack: meshswarm stack rollback {own}" if own else ""
+        raise NotFound(
+            f"there is no stack {stack!r}, but a service of that name",
+            hint=f"meshswarm service rollback {stack}{whole}",
+        )
     left = latest_revision(view, stack)
     if left is None and number_of(view, stack):
         raise Conflict(

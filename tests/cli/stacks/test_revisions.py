@@ -221,6 +221,12 @@ def test_a_rollback_says_where_it_goes_and_how_to_undo_only_a_change_by_hand(sho
     ]
 
 
+def test_the_name_of_a_service_leads_to_both_rollbacks(shop):
+    shop.released(1)
+    assert shop.run("stack", "rollback", "shop_web") == 5
+    assert "rollback shop_web, or for its whole stack: meshswarm stack rollback shop\n" in shop.err
+
+
 def test_a_superseded_deploy_names_the_later_revision(shop):
     shop.released(1)
     first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
