@@ -157,11 +157,11 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
 
 
 async def add_way_back(client: Client, error: MeshswarmError, stack: str, number: int) -> None:
-    """Add `stack rollback` to the hint of a failed deploy, if an earlier revision has succeeded."""
-    if number < 2 or isinstance(error, Conflict | Unavailable | WaitTimedOut):
+    """Add `stack rollback` to the hint of a deploy that failed or timed out, if it would work."""
+    if number < 2 or isinstance(error, Conflict | Unavailable):
         return
     view = await client.read(*HISTORY)
-    if number_of(view, stack) != number:  # another deploy has come since
+    if number_of(view, stack) != number:  # a rollback or another deploy has come since
         return
     try:
         good = revision_before(view, stack)

@@ -32,6 +32,8 @@ Yes = Annotated[
 
 def confirm(danger: str) -> None:
     """Raise an error unless the user agrees to the rollback on the terminal."""
-    print(f"{danger}. Roll back? [y/N] ", end="", file=sys.stderr, flush=True)
+    print(
+        f"{danger[:1].upper()}{danger[1:]}. Roll back? [y/N] ", end="", file=sys.stderr, flush=True
+    )
     if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
         raise MeshswarmError("nothing was rolled back")

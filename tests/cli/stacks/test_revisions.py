@@ -227,6 +227,13 @@ def test_the_name_of_a_service_leads_to_both_rollbacks(shop):
     assert "rollback shop_web, or for its whole stack: meshswarm stack rollback shop\n" in shop.err
 
 
+def test_a_deploy_that_times_out_names_the_way_back(shop):
+    shop.released(1)
+    shop.client.on_change = lambda view: view
+    assert shop.deploy(2, GOES_BACK, "--timeout", "0.2") == 8
+    assert shop.err.endswith("meshswarm stack rollback shop\n")
+
+
 def test_a_superseded_deploy_names_the_later_revision(shop):
     shop.released(1)
     first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
