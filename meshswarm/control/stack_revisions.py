@@ -16,6 +16,7 @@ from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
@@ -100,10 +101,11 @@ def _is_migrating(view: View, revision: StackRevision) -> bool:
     """Return whether a migration of the revision is at work, which a rollback would cut off."""
     services = (view.service_named(spec.name) for spec in revision.spec.services)
     return any(
-        task.is_live and task.status.state is TaskState.RUNNING
+        task.is_live and task.status.state is TaskState.RUNNING and not is_lost(view, task.node_id)
         for service in services
         if service is not None
         for task in _migrating_tasks(view, service, revision.created_at_ms)
+        if task.node_id is not None
     )
 
 

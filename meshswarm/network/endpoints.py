@@ -69,6 +69,8 @@ class Endpoint:
     """The task's own servers for names outside the cluster (Compose `dns`)."""
     names: tuple[str, ...] = ()
     """The names by which the container knows itself. Programs announce these to their peers."""
+    unchecked_from: int = 0
+    """The log index that placed the task, if no health check says when it listens; else 0."""
 
     @cached_property
     def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
@@ -136,7 +138,12 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         is_open=any(not use.internal for use in spec.networks if use.name not in task.addresses),
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
         names=_own_names(task, spec, node) if task.addresses else (),
+        unchecked_from=task.fencing.index if _is_unchecked(task) else 0,
     )
+
+
+def _is_unchecked(task: Task) -> bool:
+    return task.status.state is TaskState.RUNNING and task.status.health is Health.NONE
 
 
 def _own_names(task: Task, spec: TaskSpec, node: Node | None) -> tuple[str, ...]:
@@ -160,7 +167,17 @@ def _host_ports(published: Iterable[str]) -> dict[str, int]:
 
 
 def chosen(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
-    """Return those endpoints of one service that get new connections, sorted by task id."""
+    """Return those endpoints of one service that get new connections, sorted by task id.
+
+    A task without a health check gets none while an earlier task of its slot is as fit. So in a
+    rollout that starts first, it has until the stop of that task to begin to listen.
+    """
     fit = [one for one in endpoints if one.standing in PREFERENCE]
     best = min((one.standing for one in fit), key=PREFERENCE.index, default=None)
-    return sorted((one for one in fit if one.standing is best), key=lambda one: one.task_id)
+    fit = [one for one in fit if one.standing is best]
+    first: dict[int | NodeId, int] = {}
+    for one in fit:
+        slot = one.slot or one.node_id
+        first[slot] = min(one.unchecked_from, first.get(slot, one.unchecked_from))
+    ready = (one for one in fit if one.unchecked_from == first[one.slot or one.node_id])
+    return sorted(ready, key=lambda one: one.task_id)

@@ -23,6 +23,7 @@ from meshswarm.control.rollouts.turns import (
 from meshswarm.control.services.crash_loops import watch_s
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot
+from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import (
     FailureAction,
@@ -34,6 +35,7 @@ from meshswarm.model.rollout import (
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.commands import RevertService, SetDesired, SetRollout
+from meshswarm.store.view import View
 
 MAX_QUOTED = 200
 """A rollout's message quotes at most this many characters of a failed task's message."""
@@ -132,6 +134,9 @@ def _take_back(state: PassState, service: Service, rollout: Rollout, slots: Sequ
 def _failure(state: PassState, service: Service, rollout: Rollout, slot: Slot) -> str | None:
     """Return how a task of this rollout failed in the slot since the phase began; None if none
     did."""
+    if _is_stranded(state.view, service, slot.live):
+        again = f"`meshswarm service restart {service.spec.name}` runs it again elsewhere"
+        return f"its node is down; {again}"
     if is_out_of_reach(state, service, slot):
         return None
     policy = policy_of(state.view, service)
@@ -146,6 +151,14 @@ def _failure(state: PassState, service: Service, rollout: Rollout, slot: Slot) -
     said = f": {live.status.message}" if live.status.message else ""
     waited = f"it is {live.status.state.label} and not healthy"
     return f"{waited} after {policy.healthy_deadline_s:g} s{said}"
+
+
+def _is_stranded(view: View, service: Service, task: Task | None) -> bool:
+    """Return whether the task is a migration on a node that is down, and nothing replaces it."""
+    if task is None or task.node_id is None or task.revision != service.revision:
+        return False
+    is_once = service.spec.task.restart.condition is RestartCondition.NONE
+    return is_once and is_lost(view, task.node_id) and runs_to_its_end(view, service)
 
 
 def _is_late(state: PassState, service: Service, rollout: Rollout, slot: Slot) -> bool:

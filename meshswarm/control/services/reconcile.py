@@ -18,6 +18,7 @@ from meshswarm.control.rollouts.rollout import carry_on, spend_turns
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
     Turn,
+    began_ms,
     has_proved_itself,
     is_settled,
     key_of,
@@ -36,7 +37,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import RestartCondition, Service
-from meshswarm.model.task import DesiredState, Task
+from meshswarm.model.task import DesiredState, Health, Task
 from meshswarm.store.commands import CreateTask, SetDesired
 from meshswarm.store.view import View
 
@@ -219,12 +220,29 @@ def _beside(state: PassState, service: Service, kept: Task, live: Sequence[Task]
             or (is_leaving(view, task) and not is_overdue(view, task, now_ms))
         )
     ]
-    if not olds or has_proved_itself(state, service, kept):
+    is_proven = bool(olds) and has_proved_itself(state, service, kept)
+    if not olds or (is_proven and not _is_on_trial(state, service, kept)):
         return None
     by_ms = goes_by_ms(view, olds[-1])
     if by_ms is not None and by_ms > now_ms:
         state.look_again(service.id, by_ms)
     return olds[-1]
+
+
+def _is_on_trial(state: PassState, service: Service, task: Task) -> bool:
+    """Return whether the only replica's new task has no health check, and is within `monitor`.
+
+    A crash in that time fails the rollout, and then the old task is the only one that can serve.
+    """
+    policy = policy_of(state.view, service)
+    if not policy.prefers_start_first or policy.min_healthy_s is not None:
+        return False
+    until_ms = began_ms(task, state.now_ms) + round(1_000 * policy.monitor_s)
+    is_alone = service.spec.replicas == 1 and not service.spec.mode.is_global
+    if not is_alone or task.status.health is not Health.NONE or until_ms <= state.now_ms:
+        return False
+    state.look_again(service.id, until_ms)
+    return True
 
 
 def _renew(state: PassState, service: Service, turn: Turn) -> CreateTask | None:

@@ -13,6 +13,7 @@ from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.network.endpoints import chosen, endpoint_of
 from meshswarm.store.commands import PauseRollout, PutService, ResumeRollout, SetDesired, UpdateNode
 from meshswarm.store.feed import delta_of
 from meshswarm.store.versions import KnownTables
@@ -133,6 +134,22 @@ def test_beside_a_node_of_release_0_3_the_old_task_stops_at_once():
     web = Web(N1, late)
     web.release()
     assert (web.new().desired, web.serving()) == (DesiredState.READY, [])
+
+
+def test_without_a_health_check_the_only_old_task_has_the_traffic_during_monitor():
+    web = Web(update=PREFERRING, task={"ports": (Port(target=80, published=80, is_ingress=True),)})
+
+    def reached():
+        view = web.world.view
+        endpoints = filter(None, (endpoint_of(view, task) for task in view.tasks_of(web.id)))
+        return [view.tasks[one.task_id].revision for one in chosen(endpoints)]
+
+    web.release()
+    web.report(web.new(), TaskState.RUNNING)
+    for waited_ms, revisions in ((0, [1]), (4_900, [1]), (100, [2])):
+        web.world.now_ms += waited_ms
+        web.world.control()
+        assert reached() == revisions
 
 
 def test_one_replica_is_released_without_a_gap():

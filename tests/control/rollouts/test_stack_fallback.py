@@ -54,3 +54,22 @@ def test_the_rollback_waits_for_a_service_whose_completion_another_one_awaits():
     assert outcomes(world) == ["succeeded", "deploying"]
     end(world, "shop_migrate", TaskState.COMPLETE)
     assert outcomes(world)[:2] == ["succeeded", "rolled_back"]
+
+
+def test_a_migration_on_a_lost_node_fails_the_release_instead_of_holding_it():
+    world = ModelWorld(node("n1"), node("n2"), node("n3"))
+    deploy(world, "a")
+    end(world, "shop_migrate", TaskState.COMPLETE)
+    work(world, 50)
+    deploy(world, "b")
+    [task] = [
+        one for one in world.view.tasks_of(world.view.service_ids["shop_migrate"]) if one.is_live
+    ]
+    world.kill(world.view.nodes[task.node_id])
+    work(world, 80)
+    failed = revisions_of(world.view, "shop")[1]
+    assert failed.outcome.value == "rolled_back"
+    assert "its node is down; `meshswarm service restart shop_migrate`" in failed.reason
+    end(world, "shop_migrate", TaskState.COMPLETE)
+    work(world, 80)
+    assert outcomes(world) == ["succeeded", "rolled_back", "succeeded"]
