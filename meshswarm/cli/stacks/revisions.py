@@ -16,17 +16,19 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
 from meshswarm.cli.stacks.revision_options import Message, Yes, confirm
 from meshswarm.cli.terminal.arguments import Stack
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
+from meshswarm.cli.terminal.output import Column, Listing, Row, show_document
 from meshswarm.cli.terminal.progress import act
+from meshswarm.client import Client
 from meshswarm.errors import NotFound
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 
 SHORT_COMMIT = 10
 """The characters of a commit's name that the table shows."""
@@ -85,6 +87,8 @@ def history(
             show_default="a list of all",
         ),
     ] = None,
+    filters: Filters = None,
+    watch: Watch = False,
     output: Output = None,
 ) -> None:
     """List the revisions of a stack, and how they ended.
@@ -92,13 +96,22 @@ def history(
     Example: `meshswarm stack history shop`, `meshswarm stack history shop 3`
     """
     options = options_of(ctx, output)
-    view = ask(options, lambda client: client.read(*HISTORY))
-    if revision is not None:
-        found = find_revision(view, stack, revision)
-        is_whole = options.format in (Format.JSON, Format.YAML)
-        spec = plain(found.spec) if is_whole else _without_defaults(found.spec)
-        show_document(options, {**revision_row(found), "spec": spec})
+
+    async def make(_: Client, view: View) -> Listing:
+        return _listing(view, stack)
+
+    if revision is None:
+        show_list(options, HISTORY, make, filters=filters, watch=watch)
         return
+    if filters or watch:
+        raise typer.BadParameter("--filter and --watch are for the list; leave REVISION out")
+    found = find_revision(ask(options, lambda client: client.read(*HISTORY)), stack, revision)
+    is_whole = options.format in (Format.JSON, Format.YAML)
+    spec = plain(found.spec) if is_whole else _without_defaults(found.spec)
+    show_document(options, {**revision_row(found), "spec": spec})
+
+
+def _listing(view: View, stack: str) -> Listing:
     if stack not in view.stacks:
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     rows = [revision_row(one) for one in revisions_of(view, stack)]
@@ -119,7 +132,7 @@ def history(
         Column("OUTCOME", lambda row: str(row["outcome"]).replace("_", " "), is_kept=True),
         Column("MESSAGE", partial(_notes, rows), is_note=True),
     )
-    show(options, Listing(columns=columns, rows=rows, name_key="revision", if_empty=empty))
+    return Listing(columns=columns, rows=rows, name_key="revision", if_empty=empty)
 
 
 def diff(
