@@ -24,7 +24,7 @@ LOWEST_ROLE = {
     AccessRole.ADMIN: "image.tidy",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
-        "registry.digest transfer.describe transfer.send transfer.work"
+        "registry.digest registry.prefetch transfer.describe transfer.send transfer.work"
     ),
 }
 """The methods by the lowest role that may use them. Those under None are for no client."""
