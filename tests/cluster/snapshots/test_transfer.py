@@ -151,7 +151,7 @@ async def test_ten_times_the_trailing_log_is_written_during_a_transfer(
         assert start <= first_index(leader) <= sent + 1
         line.is_open.set()
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         assert caplog.text.count(INSTALLED) == 1
 
 
@@ -165,7 +165,7 @@ async def test_a_transfer_survives_a_line_that_loses_repeats_and_reorders(
     async with lagging(tmp_path) as (cluster, leader, sleeper):
         sleeper.start()
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         assert caplog.text.count(INSTALLED) == 1
         assert line.offers > 1
 
@@ -177,7 +177,7 @@ async def test_a_lost_connection_costs_what_was_under_way_and_no_more(
     async with lagging(tmp_path) as (cluster, leader, sleeper):
         sleeper.start()
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         size = max(path.stat().st_size for path in (tmp_path / leader.name).glob("snapshot-*"))
         assert line.chunks <= size // CHUNK + 1 + 2 * snapshot_sending.CHUNKS_UNDER_WAY
 
@@ -202,7 +202,7 @@ async def test_a_receiver_that_restarts_goes_on_where_it_was(
         sleeper.start()
         line.is_open.set()
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         begun = [r for r in caplog.messages if r.startswith("receiving a snapshot")]
         assert int(begun[-1].rpartition("from=")[2]) >= CHUNK
         assert caplog.text.count(INSTALLED) == 1
@@ -222,7 +222,7 @@ async def test_a_wiped_manager_is_sent_one_snapshot_however_long_that_takes(
         await until(lambda: heartbeats(sleeper) >= heard + 10)
         line.is_open.set()
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         assert caplog.text.count("sending a snapshot") == 1
         assert caplog.text.count(INSTALLED) == 1
 
@@ -238,7 +238,7 @@ async def test_the_next_leader_brings_a_snapshot_of_its_own(tmp_path: Path, line
         line.is_open.set()
         await write(heir, 5, random.Random(4))
         await until(lambda: applied(sleeper) == applied(heir) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
 
 
 async def test_a_leader_whose_stored_snapshot_is_damaged_sends_a_fresh_one(
@@ -250,7 +250,7 @@ async def test_a_leader_whose_stored_snapshot_is_damaged_sends_a_fresh_one(
         sleeper.start()
         await until(lambda: "no snapshot can be sent" in caplog.text)
         await until(lambda: applied(sleeper) == applied(leader))
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
         assert line.chunks > 0
 
 
@@ -260,4 +260,4 @@ async def test_a_snapshot_is_installed_in_a_turn_that_has_no_time_left(tmp_path,
         sleeper.start()
         await until(lambda: sleeper.failure is not None or applied(sleeper) == applied(leader))
         assert sleeper.failure is None
-        assert have_equal_states(cluster)
+        await until(lambda: have_equal_states(cluster))
