@@ -26,7 +26,7 @@ class RevisionOutcome(Enum):
 
 @frozen(kw_only=True)
 class RevisionNote:
-    """What a user says about a deploy or rollback, besides the stack itself."""
+    """A user's details of a deploy or rollback, besides the stack itself."""
 
     message: str = ""
     commit: str = ""

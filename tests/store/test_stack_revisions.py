@@ -1,4 +1,4 @@
-"""What the revisions of a stack keep, how many stay, and who may read and restore them."""
+"""The contents of a stack's revisions, their limits, and the rights to read and restore them."""
 
 import pytest
 from attrs import evolve

@@ -58,7 +58,7 @@ class DeployOutcome(Enum):
 
 @frozen(kw_only=True)
 class ServiceReport:
-    """What a deploy did to one service or job."""
+    """The effect of a deploy on one service or job."""
 
     name: str
     effect: str | None = None

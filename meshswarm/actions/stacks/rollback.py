@@ -25,7 +25,7 @@ from meshswarm.actions.stacks.revisions import (
 )
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
@@ -85,7 +85,7 @@ async def plan_rollback(
         )
     left = latest_revision(view, stack)
     if left is None and number_of(view, stack):
-        raise Conflict(
+        raise Denied(
             f"this key is limited to other stacks, and cannot read the revisions of {stack}"
         )
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)

@@ -22,7 +22,7 @@ from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeo
 from meshswarm.cli.terminal.output import Column, Listing, Row, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
-from meshswarm.errors import NotFound
+from meshswarm.errors import Denied, NotFound
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.plain import plain
@@ -116,8 +116,10 @@ def _listing(view: View, stack: str) -> Listing:
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     rows = [revision_row(one) for one in revisions_of(view, stack)]
     empty = f"stack {stack} has no revisions; its next `meshswarm deploy` makes one"
-    if view.stacks[stack].revision:
-        empty = f"this key is limited to other stacks, and cannot read the revisions of {stack}"
+    if view.stacks[stack].revision and not rows:
+        raise Denied(
+            f"this key is limited to other stacks, and cannot read the revisions of {stack}"
+        )
     columns = (
         Column(
             "REVISION",

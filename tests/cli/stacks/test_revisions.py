@@ -11,6 +11,7 @@ from meshswarm.cli.main import main
 from meshswarm.model.file import FileKind
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
 from meshswarm.store.lookups.stack_revisions import revisions_of
+from meshswarm.store.view import View
 from tests.support.fake_cluster import FakeClient, cluster_of, running, then
 
 PROCESS = "x-meshswarm: {runtime: process}"
@@ -92,6 +93,14 @@ def test_the_history_has_message_commit_and_outcome_but_no_secret(shop):
     assert "shop_worker" in shop.out
     assert "hunter2" not in shop.out
     assert shop.run("stack", "history", "shop", "2") == 5
+
+
+@pytest.mark.parametrize("verb", ["history", "rollback"])
+def test_revisions_that_are_hidden_from_a_key_are_a_refusal(shop, verb):
+    shop.released(1)
+    shop.client.view = evolve(shop.client.view, stack_revisions=View().stack_revisions)
+    assert shop.run("stack", verb, "shop") == 4
+    assert "this key is limited to other stacks" in shop.err
 
 
 def test_a_diff_names_what_changed_without_values(shop):
