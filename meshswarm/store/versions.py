@@ -170,8 +170,9 @@ def known_to(command: Command, late: Behind, news: News | None = None) -> Comman
 def _without(value: Any, news: News) -> Any:
     """Return the value with defaults in place of new attributes, at every depth."""
     if isinstance(value, Enum):
-        is_new = value.name in news.members.get(type(value), ())
-        return next(iter(type(value))) if is_new else value
+        unknown = news.members.get(type(value), ())
+        known = (one for one in type(value) if one.name not in unknown)
+        return next(known) if value.name in unknown else value
     if isinstance(value, Mapping):
         return {key: _without(one, news) for key, one in value.items()}
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):

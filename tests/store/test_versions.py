@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.task import Reason, TaskState, TaskStatus
+from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
 from meshswarm.store.commands import (
     Batch,
     ForgetTask,
@@ -17,6 +17,7 @@ from meshswarm.store.commands import (
     LoseTask,
     ReportTasks,
     ScaleService,
+    SetDesired,
     TaskReport,
 )
 from meshswarm.store.versions import (
@@ -130,3 +131,9 @@ def test_a_client_asks_for_the_tables_of_one_earlier_release_after_the_other():
 )
 def test_a_release_is_the_first_two_numbers(version, release):
     assert release_of(version) == release
+
+
+def test_a_new_first_member_of_an_enumeration_becomes_one_that_the_older_manager_knows():
+    from_the_leader = Batch(commands=(SetDesired(task_id="t1", desired=DesiredState.FETCHED),))
+    [known] = known_to(from_the_leader, Behind(name="n2", version="0.3.0")).commands
+    assert known.desired is DesiredState.READY
