@@ -187,6 +187,18 @@ def test_one_replica_loses_no_request_in_good_and_bad_releases(hosts: Fleet, dev
     assert is_settled(hosts, dev, 3)
 
 
+def test_one_replica_without_a_health_check_has_time_to_listen(hosts: Fleet, dev: Dev) -> None:
+    published = f'    ports: ["{PORT}:80"]'
+    addresses = [hosts.rig.address(name) for name in NAMES]
+    dev.deploy(web(1, "one", published))
+    with Visitors(addresses, tries=1).visiting() as first:
+        eventually(lambda: len(first.pages) > 30)
+    with Visitors(addresses, tries=1, pause_s=0.05).visiting() as visitors:
+        dev.deploy(web(1, "late; sleep 2; echo two", published))
+        eventually(lambda: visitors.pages[-6:] == 6 * ["two"])
+    assert [] == visitors.failed, f"of {len(visitors.pages)}"
+
+
 # --- leaving them alone ---------------------------------------------------------------------------
 
 
