@@ -5,7 +5,6 @@ from contextlib import contextmanager
 from functools import cached_property
 
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.control.nodes.liveness import ALWAYS_MS
 from meshswarm.control.pass_cache import Kept
@@ -39,6 +38,7 @@ from meshswarm.store.commands import (
     Simple,
 )
 from meshswarm.store.handlers.placements import place_tasks
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import DecideFire
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.versions import WITH_PREFETCH, is_earlier

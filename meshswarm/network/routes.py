@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from attrs import Factory, evolve, frozen
-from immutables import Map
 
 from meshswarm.entry.labels import Labelled
 from meshswarm.entry.services import goes_to_zero, served_labels
@@ -18,6 +17,7 @@ from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import Endpoint, endpoint_of, open_ports
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 
 STREAM, APPLIED, CONFIRM = "routes", "routes.applied", "routes.confirm"

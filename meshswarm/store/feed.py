@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 
 from attrs import frozen
-from immutables import Map
 
 from meshswarm.formats import codec
 from meshswarm.formats.codec import Undecodable
@@ -36,6 +35,7 @@ from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import PLAIN_TABLES, Key, Table, View
 from meshswarm.store.view_encoding import decode_view

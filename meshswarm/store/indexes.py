@@ -3,11 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
-from immutables import Map
-
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Id, IdSet
 
 K = TypeVar("K")

@@ -1,12 +1,11 @@
 """Keep the index of the contents of configs and secrets that revisions use."""
 
-from immutables import Map
-
 from meshswarm.ids import Version
 from meshswarm.model.file import pin_key
 from meshswarm.model.service import Revision
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.indexes import with_one, without_one
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import IdSet, revision_key
 
 Pinning = Revision | StackRevision

@@ -7,7 +7,6 @@ from operator import attrgetter
 
 import attrs
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.formats.making import maker
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term, Version
@@ -31,6 +30,7 @@ from meshswarm.store.indexes import (
     without_one,
 )
 from meshswarm.store.outcome import ClientSession
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.pins import Pinning, repinned
 from meshswarm.store.view import Key, PlainRow, Table, View, revision_key
 

@@ -10,7 +10,6 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from attrs import evolve, frozen
-from immutables import Map
 
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.alert import Alert, Notification, Receiver
@@ -38,6 +37,7 @@ from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.names import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.tables import PLAIN_TABLES as PLAIN_TABLES
 from meshswarm.store.tables import PlainRow as PlainRow
 from meshswarm.store.tables import PlainTable as PlainTable

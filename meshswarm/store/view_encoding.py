@@ -6,8 +6,6 @@ from heapq import merge
 from itertools import islice
 from typing import Any, get_args
 
-from immutables import Map
-
 from meshswarm.formats import codec
 from meshswarm.ids import Index, Term, Version
 from meshswarm.model.config import Config
@@ -19,6 +17,7 @@ from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task
 from meshswarm.store.outcome import ClientSession
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import PLAIN_TABLES, Id, Row, Table, View, ViewBuilder
 
 _ROWS: tuple[type[Row], ...] = get_args(Row)

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied, KeyRefused, NotFound, SessionExpired, Unavailable
@@ -18,6 +17,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.config import Config
 from meshswarm.store.commands import Command, PutConfig, PutStack, RemoveConfig, RemoveStack
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import stack
 from tests.support.managers import Managers, managers, until

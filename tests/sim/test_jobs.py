@@ -4,7 +4,6 @@ import random
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.control.jobs import fires as jobs
 from meshswarm.forecast.hosts import WORK
@@ -22,6 +21,7 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import PutStack
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
 from tools.sim.checkers.jobs import MINUTE_MS, JobChecker
 from tools.sim.world import World

@@ -4,7 +4,6 @@ import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 
 from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, Term
@@ -13,6 +12,7 @@ from meshswarm.store.command_text import MAX_LENGTH, in_words
 from meshswarm.store.commands import Command, PutService, decode_command, encode_command
 from meshswarm.store.feed import Delta, delta_of, follow
 from meshswarm.store.log_entry import LogEntry, Request
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View, build_view
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit, only, service_spec

@@ -1,7 +1,6 @@
 """Configs and secrets: which content a service has, how another comes to it, and what is kept."""
 
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.ids import NodeId, TaskId, Version
@@ -26,6 +25,7 @@ from meshswarm.store.commands import (
     RollBackService,
     UseNewest,
 )
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 from tests.support.builders import commit, node, service_spec, view
 

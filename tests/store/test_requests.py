@@ -2,7 +2,6 @@
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.errors import Conflict, Invalid, SessionExpired
 from meshswarm.formats import codec
@@ -18,6 +17,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.log_entry import Request
 from meshswarm.store.outcome import MAX_ANSWERS, ClientSession, Outcome, outcome_of
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view

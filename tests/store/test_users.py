@@ -4,7 +4,6 @@ from collections.abc import Iterable
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.ids import NodeId, ServiceId, Version
@@ -25,6 +24,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES, MAX_CONFIGS
 from meshswarm.store.handlers.services import MAX_REPLICAS
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.revisions import KEPT_REVISIONS
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, commit, node, service, service_spec, task, view

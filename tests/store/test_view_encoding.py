@@ -5,12 +5,12 @@ from collections.abc import Iterable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 
 from meshswarm.formats import codec
 from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import (
     SLICE_BYTES,

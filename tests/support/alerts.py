@@ -8,10 +8,10 @@ from ssl import SSLContext
 from typing import Any
 
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.model.alert import Receiver, ReceiverKind
 from meshswarm.model.file import SecretsKey
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.alerts import PutReceiver
 from meshswarm.store.view import View
 

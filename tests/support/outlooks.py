@@ -1,13 +1,13 @@
 """Routes of small clusters, built by hand or drawn at random, as one node sees them."""
 
 from hypothesis import strategies as st
-from immutables import Map
 
 from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.network import Network, Port, Protocol, Wire
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
+from meshswarm.store.persistent_map import Map
 
 NET = "shop_default"
 HTTP = Port(target=80, published=8080, is_ingress=True)

@@ -9,13 +9,13 @@ from collections.abc import Collection, Container, Iterable
 from typing import TypeVar
 
 from attrs import evolve, frozen
-from immutables import Map
 
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.resources import DeviceGrant
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 
 ASSUMED_NANO_CPUS = 100_000_000

@@ -2,12 +2,11 @@
 
 from collections.abc import Sequence
 
-from immutables import Map
-
 from meshswarm.ids import ServiceId
 from meshswarm.model.service import Service
 from meshswarm.model.volume import HeldVolumes, MountKind
 from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 

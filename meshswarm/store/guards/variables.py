@@ -8,13 +8,13 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.feed import Delta
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Table, View
 
 HIDDEN = "(hidden)"

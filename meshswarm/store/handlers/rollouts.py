@@ -5,7 +5,6 @@ it.
 """
 
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import ServiceId, Version
@@ -21,6 +20,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.handlers import runs
 from meshswarm.store.handlers.files import is_reload, missing
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.revisions import put_revision
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction

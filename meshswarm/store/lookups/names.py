@@ -3,9 +3,8 @@
 from collections.abc import Iterable
 from typing import TypeVar
 
-from immutables import Map
-
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.store.persistent_map import Map
 
 Id = TypeVar("Id", bound=str)
 

@@ -15,7 +15,6 @@ import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
-from immutables import Map
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus.divergence import Divergence
@@ -34,6 +33,7 @@ from meshswarm.errors import Corrupt
 from meshswarm.ids import Index, NodeId
 from meshswarm.store.apply import Applied
 from meshswarm.store.commands import PutService
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit, service, service_spec, task

@@ -2,7 +2,6 @@
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.errors import Conflict, Invalid
@@ -12,6 +11,7 @@ from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.assignments import SentAssignments, assignments_of
 from meshswarm.store.commands import ScaleService
 from meshswarm.store.lookups.volumes import RESTORED
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
 from tests.support.builders import commit
 from tests.support.one_host import Hosts, on

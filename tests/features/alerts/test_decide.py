@@ -4,7 +4,6 @@ import json
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.features.alerts.decide import conditions
 from meshswarm.features.alerts.decide.causes import FRESH_MS
@@ -25,6 +24,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.handlers import alerts as handlers
 from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.alerts import RecordDelivery, RemoveReceiver
 from meshswarm.store.topics.jobs import CancelRun, RunJob
 from meshswarm.store.view_encoding import decode_view, encode_view

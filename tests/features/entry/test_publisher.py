@@ -17,7 +17,6 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.entry.routing import Source
@@ -41,6 +40,7 @@ from meshswarm.model.entry import EntrySettings
 from meshswarm.model.network import Wire
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
+from meshswarm.store.persistent_map import Map
 from tests.support.dev import eventually
 from tests.support.http_entry import Answer, connected, free_ports, get
 from tests.support.patience import PATIENCE_S

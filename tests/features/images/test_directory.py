@@ -2,13 +2,13 @@
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.actions.images.chain import chain_of
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.features.images.leader import check_needs, duties_of, location_of
 from meshswarm.model.image import Image
 from meshswarm.model.node import NodeState
+from meshswarm.store.persistent_map import Map
 from tests.support.builders import node, service, task, view
 from tests.support.images import manifest_of
 

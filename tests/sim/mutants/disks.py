@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from immutables import Map
 
 from meshswarm.cluster import manager_node
 from meshswarm.cluster.snapshots import schedule as snapshot_schedule
@@ -18,6 +17,7 @@ from meshswarm.raft.log import RaftLog
 from meshswarm.raft.messages import AppendReply, Message, RequestVote, VoteReply
 from meshswarm.raft.ready import Ready
 from meshswarm.raft.types import SnapshotMeta
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_slices
 
