@@ -137,12 +137,14 @@ def is_free(port: int) -> bool:
 
 
 def test(arguments: Sequence[str]) -> int:
-    """Check the code and run its quick tests. `--all`: as CI; `--long`: soaks; else for pytest."""
+    """Check the code and run quick tests; or `--all`, `--long`, `--hosts`, or pytest's words."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each test process compiles all tests anew
     if list(arguments) == ["--all"]:
         return test_all()
     if list(arguments) == ["--long"]:
         return test_long()
+    if arguments and arguments[0] == "--hosts":
+        return run("-m", "tools.rig.newest", *arguments[1:])
     if arguments:
         return run("-m", "pytest", *arguments)
     code = worst(check(()), run("-m", "pytest", "-n", str(CORES), *SPREAD, "-m", QUICK))

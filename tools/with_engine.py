@@ -50,7 +50,7 @@ def main(command: list[str]) -> int:
         print(__doc__, file=sys.stderr)
         return 2
     signal.signal(signal.SIGTERM, _end)
-    _install_traefik()
+    install_traefik()
     with _engine():
         signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for the command; wait for its end
         code = subprocess.run(command, check=False).returncode
@@ -62,7 +62,8 @@ def traefik() -> str | None:
     return shutil.which("traefik") or shutil.which(f"{TRAEFIK_HOME}/bin/traefik")
 
 
-def _install_traefik() -> None:
+def install_traefik() -> None:
+    """Install Traefik from conda-forge, if it is missing and micromamba is there."""
     if traefik() is None and shutil.which("micromamba"):
         print(f"engine: installing {TRAEFIK}", file=sys.stderr)
         create = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]

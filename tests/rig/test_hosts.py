@@ -6,6 +6,8 @@ Hosts `a` and `b` have engines whose containers outlive the daemon (`live-restor
 import asyncio
 import http.client
 import json
+import os
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +19,7 @@ from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.fleet import Fleet, Running, fleet
 
 pytestmark = pytest.mark.engines
@@ -82,6 +85,22 @@ def is_settled(hosts: Fleet, dev: Dev, replicas: int) -> bool:
         return False
     reported = {row["runtime_id"] for row in dev.tasks(SERVICE)}
     return reported == {one.id for one in running}
+
+
+@pytest.mark.parametrize("host", NAMES)
+def test_hosts_run_the_engine_store_and_python_that_were_asked_for(hosts: Fleet, host: str) -> None:
+    with hosts.engines[host].api() as api:
+        engine = api.info()
+    store = dict(engine["DriverStatus"]).get("driver-type", engine["Driver"])
+    python = hosts.python_of(host)
+    if suite := os.environ.get(SUITE_VARIABLE):
+        assert suite in engine["OperatingSystem"]
+        assert int(engine["ServerVersion"].partition(".")[0]) >= 28
+        assert "io.containerd.snapshotter.v1" == store
+        assert int(python.removeprefix("/usr/bin/python3.")) >= 14
+        assert "buildx" in hosts.engines[host].docker("buildx", "version")
+    else:
+        assert ("overlay2", os.path.realpath(sys.executable)) == (store, python)
 
 
 # --- deploying ------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ with the namespace's first process, which ends with the thread that made it. Mou
 What is left are control groups below one that bears the run's name, for `rig.remove`.
 """
 
+import json
 import os
 import shutil
 import socket
@@ -29,6 +30,9 @@ PROGRAMS = ("dockerd", "containerd", "runc", "unshare", "busybox")
 START_S = 180.0
 STOP_S = 30.0
 PIDFILE = "/run/docker.pid"
+
+SUITE_VARIABLE = "RIG_SUITE"
+"""Names Debian's suite under `test --hosts`. Engines then have the containerd image store."""
 
 NAMESPACE_FILES = {"mount": "mnt", "uts": "uts", "ipc": "ipc", "pid": "pid_for_children"}
 """What `nsenter` calls a namespace, and where the first process's parent shows it."""
@@ -49,6 +53,12 @@ def engine_obstacle() -> str | None:
     if missing:
         return f"not installed: {', '.join(missing)} (Debian: docker.io, busybox-static)"
     return None
+
+
+def _daemon_settings() -> dict[str, object]:
+    if os.environ.get(SUITE_VARIABLE):
+        return {"features": {"containerd-snapshotter": True}}
+    return {"storage-driver": "overlay2"}
 
 
 class Engine:
@@ -84,7 +94,7 @@ class Engine:
     def power_on(self) -> None:
         """Start the host's first process and the daemon, and do not wait for the daemon."""
         self.folder.mkdir(exist_ok=True)
-        (self.folder / "daemon.json").write_text("{}")
+        (self.folder / "daemon.json").write_text(json.dumps(_daemon_settings()))
         booted = self.folder / "booted"
         booted.unlink(missing_ok=True)
         namespaces = [
@@ -144,7 +154,6 @@ class Engine:
             f"--data-root={self.folder}/data",
             f"--cgroup-parent={self.group}",
             "--exec-opt=native.cgroupdriver=cgroupfs",
-            "--storage-driver=overlay2",
             "--log-level=warn",
             *(["--live-restore"] if self._live_restore else []),
         ]

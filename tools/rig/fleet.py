@@ -121,6 +121,10 @@ class Fleet:
 
     # --- what runs --------------------------------------------------------------------------------
 
+    def python_of(self, host: str) -> str:
+        """Return the path of the interpreter that runs the host's node."""
+        return os.readlink(f"/proc/{self._nodes[host].pid}/exe")
+
     def running(self, service: str) -> list[Running]:
         """The service's running containers on all hosts whose engine answers, by host and slot."""
         found = [

@@ -1,0 +1,217 @@
+"""The files of Debian's newest suite, built once into the user's cache folder.
+
+    own_mounts()                     # nothing that this process mounts outlives it
+    with mounted(layer("vm", ("openssh-server",))) as root:
+        inside(root, "dockerd", "--version")
+
+A base has what the manual asks of a host. A layer adds packages to it, as an overlay. Both come
+from the mirror of this machine's apt, with that apt's settings for downloads. Takes root.
+"""
+
+import ctypes
+import fcntl
+import hashlib
+import os
+import resource
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+SUITE = "sid"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "meshswarm-rig" / SUITE
+PINS = Path(__file__).parents[1] / "requirements.txt"
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
+CLONE_NEWNS = 0x00020000
+
+ENGINE = ("docker.io", "docker-cli", "docker-buildx", "ca-certificates")
+MANUAL = ("python3-venv", "nftables", "iproute2", "conntrack", "wireguard-tools", "ufw")
+BASE = (*ENGINE, *MANUAL, "busybox-static", "procps")
+
+APT_SETTINGS = Path("/etc/apt/apt.conf.d")
+BORROWED = ("/etc/resolv.conf", "/etc/hosts")
+"""With these files of the machine, apt in the tree finds the mirror."""
+
+
+class CannotRun(Exception):
+    """The machine lacks something, or a program failed. The text is for the user."""
+
+
+def require(programs: Mapping[str, str]) -> None:
+    """Install the Debian package of each program that this machine lacks."""
+    if os.geteuid() != 0:
+        raise CannotRun("this takes root: run it with sudo")
+    missing = sorted({package for name, package in programs.items() if not shutil.which(name)})
+    if not missing:
+        return
+    if not shutil.which("apt-get"):
+        raise CannotRun(f"this takes a machine with Debian, and its {', '.join(missing)}")
+    with timed(f"install {' '.join(missing)} on this machine"):
+        for command in _apt(missing):
+            call(*command)
+
+
+def own_mounts() -> None:
+    """Give this process a mount namespace of its own. Call it before any thread starts."""
+    unshare(CLONE_NEWNS)
+    call("mount", "--make-rprivate", "/")
+
+
+def unshare(namespaces: int) -> None:
+    """Move this process into new namespaces, given as flags of unshare(2)."""
+    if ctypes.CDLL(None, use_errno=True).unshare(namespaces) != 0:
+        raise CannotRun(f"cannot make a namespace: {os.strerror(ctypes.get_errno())}")
+
+
+# --- building -------------------------------------------------------------------------------------
+
+
+def base() -> Path:
+    """Return the folder with a whole system that has the packages of `BASE`."""
+
+    def build(root: Path) -> None:
+        require({"debootstrap": "debootstrap"})
+        call("debootstrap", "--variant=minbase", SUITE, root, _mirror())
+        for file in APT_SETTINGS.iterdir():
+            if file.is_file() and b"Acquire" in file.read_bytes():
+                shutil.copy(file, root / file.relative_to("/"))
+        (root / "etc/dpkg/dpkg.cfg.d/no-sync").write_text("force-unsafe-io\n")
+        _install(root, BASE)
+
+    return cached("base", BASE, build)
+
+
+def layer(name: str, packages: Sequence[str]) -> Path:
+    """Return the folder with the files that these packages add to the base."""
+
+    def build(folder: Path) -> None:
+        with mounted(changes=folder) as root:
+            _install(root, packages)
+
+    return cached(name, (stamp_of(base()), *packages), build)
+
+
+def wheels(name: str, *requirements: str | Path) -> Path:
+    """Return a folder with the wheels for the suite's Python. The arguments are for pip."""
+
+    def build(folder: Path) -> None:
+        fitting = ("--python-version", python_version(), "--only-binary", ":all:")
+        call(sys.executable, "-m", "pip", "download", *fitting, "--dest", folder, *requirements)
+
+    texts = (one.read_text() if isinstance(one, Path) else one for one in requirements)
+    return cached(name, (python_version(), *texts), build)
+
+
+def python_version() -> str:
+    """Return the version of the suite's Python, such as `3.14`."""
+    return (base() / "usr/bin/python3").readlink().name.removeprefix("python")
+
+
+def cached(name: str, inputs: Sequence[str], build: Callable[[Path], None]) -> Path:
+    """Return a folder of the cache. `build` fills it anew unless it was built from these inputs."""
+    folder, stamp = CACHE / name, CACHE / f"{name}.stamp"
+    digest = hashlib.sha256("\n".join(inputs).encode()).hexdigest()
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder.exists() and stamp.exists() and stamp.read_text().startswith(digest)):
+            stamp.unlink(missing_ok=True)
+            call("rm", "-rf", "--one-file-system", folder)
+            folder.mkdir()
+            with timed(f"build {folder}"):
+                build(folder)
+            stamp.write_text(f"{digest} {time.time_ns()}")
+    return folder
+
+
+def stamp_of(folder: Path) -> str:
+    """Return a text that changes whenever this folder of the cache is built."""
+    return folder.with_suffix(".stamp").read_text()
+
+
+def _mirror() -> str:
+    asking = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian")
+    if not call(*asking):
+        call("apt-get", "update")
+    if not (mirrors := call(*asking).split()):
+        raise CannotRun("this machine's apt names no mirror of Debian")
+    return mirrors[0]
+
+
+def _install(root: Path, packages: Sequence[str]) -> None:
+    no_daemons = root / "usr/sbin/policy-rc.d"
+    no_daemons.write_text("#!/bin/sh\nexit 101\n")
+    no_daemons.chmod(0o755)
+    for file in BORROWED:
+        (root / file.lstrip("/")).unlink(missing_ok=True)
+        shutil.copy(file, root / file.lstrip("/"))
+    call("mount", "-t", "proc", "proc", root / "proc")
+    call("mount", "--rbind", "/dev", root / "dev")
+    try:
+        for command in (*_apt(packages), ("apt-get", "clean")):
+            inside(root, *command)
+    finally:
+        call("umount", "--lazy", root / "proc", root / "dev")
+    no_daemons.unlink()
+
+
+def _apt(packages: Sequence[str]) -> list[tuple[str, ...]]:
+    quiet = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
+    return [(*quiet, "update"), (*quiet, "install", "--yes", "--no-install-recommends", *packages)]
+
+
+# --- using ----------------------------------------------------------------------------------------
+
+
+@contextmanager
+def mounted(*layers: Path, changes: Path | None = None) -> Iterator[Path]:
+    """Mount the base with these layers on it, the last on top, and yield the root.
+
+    Changes go into the folder `changes`. Without one, they are dropped at the end.
+    """
+    lower = ":".join(str(folder) for folder in (*reversed(layers), base()))
+    with tempfile.TemporaryDirectory(dir=CACHE, prefix="mounted-") as name:
+        root, work, dropped = (Path(name, part) for part in ("root", "work", "changes"))
+        for folder in (root, work, dropped):
+            folder.mkdir()
+        options = f"lowerdir={lower},upperdir={changes or dropped},workdir={work}"
+        call("mount", "-t", "overlay", "-o", options, "overlay", root)
+        try:
+            yield root
+        finally:
+            call("umount", "--lazy", root)
+
+
+def inside(root: Path, *command: str | Path) -> str:
+    """Run a program of the tree, without this machine's variables, and return its output."""
+    return call("chroot", root, "env", "-i", f"PATH={PATH}", "HOME=/root", *command)
+
+
+def call(*command: str | Path) -> str:
+    """Run a program and return its output. Raises `CannotRun` with its last lines if it fails."""
+    done = subprocess.run(
+        command, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
+    if done.returncode != 0:
+        last = "\n".join([*done.stdout.splitlines()[-10:], *done.stderr.splitlines()[-10:]])
+        raise CannotRun(f"`{' '.join(map(str, command))}` failed:\n{last}")
+    return done.stdout
+
+
+@contextmanager
+def timed(step: str) -> Iterator[None]:
+    """Print the step, and afterwards its time and the processor time of its programs."""
+    print(f"rig: {step} ...", file=sys.stderr, flush=True)
+    began, used = time.monotonic(), _processor_s()
+    yield
+    took = f"{time.monotonic() - began:.0f} s, {_processor_s() - used:.0f} s of processor time"
+    print(f"rig: {step}: {took}", file=sys.stderr, flush=True)
+
+
+def _processor_s() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
