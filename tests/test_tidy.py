@@ -146,5 +146,5 @@ def test_the_tree_does_not_hold(what: str, pattern: str) -> None:
 def test_pins_name_versions_and_nothing_else() -> None:
     files = (ROOT / "tools").glob("*requirements.txt")
     lines = [line for file in files for line in file.read_text().splitlines()]
-    pins = [line for line in lines if not line.startswith("#")]
+    pins = [line.split("; python_version ")[0] for line in lines if not line.startswith("#")]
     assert [] == [line for line in pins if not re.fullmatch(r"[\w.-]+==[\w.]+", line)]
