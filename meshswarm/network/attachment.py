@@ -32,7 +32,9 @@ def attached(assignment: Assignment, outlook: Outlook) -> Assignment:
     for network in joined:
         address, use = task.addresses[network.name], uses[network.name]
         uses[network.name] = _spanning(use, spec, network, outlook.me.number, address)
-    resolvers = {"dns": _resolvers(outlook, joined[0])} if joined else {}
+    resolvers = {}
+    if joined:
+        resolvers = {"dns": _resolvers(outlook, joined[0]), "dns_opt": _resolver_options(spec)}
     spec = evolve(spec, networks=tuple(uses.values()), options={**spec.options, **resolvers})
     return evolve(assignment, spec=_with_ports(spec, is_wired=outlook.me.number > 0))
 
@@ -60,7 +62,7 @@ def _spanning(
     use: NetworkUse, spec: TaskSpec, network: Network, number: int, address: str
 ) -> NetworkUse:
     own: dict[str, Any] = {SPANS: True, "ipv4_address": address}
-    if "mac_address" not in spec.options:
+    if "mac_address" not in spec.options or use.name != spec.networks[0].name:
         own["mac_address"] = addresses.mac_of(address)
     ranges = {
         "subnet": network.subnet,
@@ -82,6 +84,18 @@ def _resolvers(outlook: Outlook, network: Network) -> list[str]:
     hosts = {t.node_id for t in outlook.members[network.name] if t.standing is not Standing.LOST}
     nodes = [outlook.me, *(peer for peer in outlook.peers.values() if peer.id in hosts)]
     return [addresses.gateway_of(network.subnet, node.number) for node in nodes[:RESOLVERS]]
+
+
+def _resolver_options(spec: TaskSpec) -> list[str]:
+    """Return the task's `dns_opt` without `ndots`, with which the engine itself answers all names
+    without a dot. An empty list would bring in the options of the host, so it gets a default."""
+    kept = [one for one in spec.options.get("dns_opt", ()) if not is_ndots(one)]
+    return kept or ["attempts:2"]
+
+
+def is_ndots(option: str) -> bool:
+    """Return whether this item of `dns_opt` sets `ndots`."""
+    return option.partition(":")[0].strip() == "ndots"
 
 
 def _with_ports(spec: TaskSpec, *, is_wired: bool) -> TaskSpec:

@@ -30,6 +30,9 @@ WIRE, BRIDGE, SEGMENT = "mswire", "msbr", "msvx"
 FROM_WIRE, BY_MARK = 900, 901
 """The priorities of our routing rules."""
 
+KEPT = "protocol kernel"
+"""Ends each of our routing rules. systemd-networkd deletes all other rules that it has not made."""
+
 EVERYBODY = "00:00:00:00:00:00"
 """The hardware address of the entries that get broadcasts."""
 
@@ -131,7 +134,7 @@ def return_commands(pool: str, peers: Collection[int], ruled: Collection[int]) -
         yield f"neigh replace {address} lladdr {mac_of(address)} dev {WIRE} nud permanent"
         yield f"route replace default via {address} dev {WIRE} table {mark}"
         if number not in ruled:
-            yield f"rule add pref {BY_MARK} fwmark {mark} lookup {mark}"
+            yield f"rule add pref {BY_MARK} fwmark {mark} lookup {mark} {KEPT}"
 
 
 def tunnel_peers(outlook: Outlook, located: Collection[str] = ()) -> str:

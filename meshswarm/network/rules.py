@@ -218,12 +218,15 @@ def _return_path() -> Iterator[str]:
 def _guards(outlook: Outlook) -> Iterator[str]:
     """Yield the chains that let only nodes use the overlay, and only for published ports."""
     vxlan, new = f"udp dport {VXLAN_PORT}", f'iifname "{WIRE}" ct state new'
+    tunnel = f'"{tunnel_of(outlook.me.id)}"'
     fit = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu"
     yield _chain(
         "guard_host",
         _hook("filter", "input", -10),
         f'{vxlan} iifname "{BRIDGE}*" drop',
-        f'{vxlan} iifname != "{tunnel_of(outlook.me.id)}" ip saddr != @plain drop',
+        f"{vxlan} iifname != {tunnel} ip saddr != @plain drop",
+        # The host's firewall sees the packet again after decryption, from the tunnel's address.
+        f"{vxlan} iifname {tunnel} ct mark set {MARK:#x}",
         "ct state established,related accept",
         "tcp dport @unserved reject with tcp reset",
         f'iifname != "lo" iifname != "{BRIDGE}*" {_TRANSPORT} th dport {_listed(HOST_PORTS)} drop',
@@ -233,6 +236,9 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         "guard_tasks",
         _hook("filter", "forward", -10),
         "tcp flags & syn == 0 ct state established ip daddr != @lost accept",
+        # NAT chains see only a flow's first packet. Until the task answers, an engine with its own
+        # nftables table admits the next ones only by their mark.
+        f"ct state new ct mark {MARK:#x} meta mark set {MARK:#x}",
         f"{vxlan} ip daddr @hosts drop",
         f"{vxlan} ip daddr {subnet_of(outlook.me.wire.pool, 0)} drop",
         f"{new} ct status & dnat == 0 drop",

@@ -428,3 +428,16 @@ def test_a_network_differs_in_what_is_asked_for() -> None:
         "enable_ipv6 is false, not true",
         "subnet is 10.1.0.0/24, not 10.2.0.0/24",
     ] == network_choice.differences_of(other, found)
+
+
+def test_options_that_the_engine_adds_do_not_outdate_a_network_made_for_these_settings() -> None:
+    asked = evolve(SHOP, driver_options={"com.docker.network.bridge.enable_icc": "true"})
+    found = {
+        "Driver": "bridge",
+        "Internal": False,
+        "Created": "2026-12-01",
+        "Options": {**asked.driver_options, "com.docker.network.driver.mtu": "1450"},
+        "Labels": network_choice.fields_of(asked, {})["labels"],
+    }
+    assert found is network_choice.best_of(asked, [found])
+    assert network_choice.best_of(SHOP, [found]) is None, "the file has lost an option"

@@ -9,10 +9,11 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.docker.containers import limits
 from meshswarm.agent.runtimes.docker.containers.spec import config_of, mount_of
 from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.engine.errors import failure_of
 from meshswarm.agent.runtimes.interface import Executed, RuntimeFailure
 from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse
-from meshswarm.model.network import Port
+from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.probe import CommandCheck, HttpCheck, Probe, Probes
 from meshswarm.model.service import HealthCheck
 from meshswarm.model.task import Health, Reason, TaskState
@@ -278,3 +279,30 @@ def test_labels_of_a_named_volume_are_told_where_they_belong() -> None:
     mount = "{type: volume, source: data, target: /d, volume: {labels: [a=b]}}"
     [warning] = loaded(in_service(f"volumes: [{mount}]") + "volumes: {data: }\n").warnings
     assert "write them on `data` under the file's own `volumes`" in warning
+
+
+@pytest.mark.parametrize(("api_version", "count"), [("1.43", 1), ("1.44", 2)])
+def test_a_container_is_created_in_all_networks_if_the_engine_can(
+    api_version: str, count: int
+) -> None:
+    macs = {"front": "02:00:00:00:00:01", "back": "02:00:00:00:00:02"}
+    uses = tuple(NetworkUse(name=name, endpoint={"mac_address": macs[name]}) for name in macs)
+    config = config_of(
+        wanted(runs=docker_task(networks=uses)),
+        {},
+        traits=Traits(api_version=api_version),
+        proxies={},
+        log_bytes=1,
+        files=Path("/files"),
+    )
+    endpoints = config["NetworkingConfig"]["EndpointsConfig"]
+    given = [one.get("MacAddress") or config["MacAddress"] for one in endpoints.values()]
+    assert [*macs.values()][:count] == given
+
+
+def test_an_engine_without_its_firewall_rules_is_told_to_restart() -> None:
+    said = (
+        "Failed to Setup IP tables: Unable to enable SKIP DNAT rule:  (iptables failed: iptables "
+        "--wait -t nat -I DOCKER -i br-1 -j RETURN: iptables: No chain/target/match by that name."
+    )
+    assert "`systemctl restart docker`" in failure_of(said, Reason.NETWORK_FAILED).message

@@ -14,6 +14,7 @@ import pytest
 from meshswarm.model.entry import ENTRY
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.firewalls import close_with_ufw
 from tests.support.http_entry import ask, authority, connected, get, load
 from tests.support.patience import PATIENCE_S
 from tools.rig.fleet import CLIENTS, Fleet, fleet
@@ -24,8 +25,6 @@ pytestmark = [pytest.mark.engines, pytest.mark.traefik]
 NAMES = ("a", "b", "c")
 HOST = "shop.test"
 TRAEFIK = "meshswarm-test-traefik:1"
-
-ACCEPTED = ("-i lo", "-p tcp --dport 4747", "-p udp --dport 4747", "-m state --state ESTABLISHED")
 
 SERVE = r"""
 mkdir -p /tmp/w/cgi-bin; cd /tmp/w; echo $$VERSION > index.html
@@ -69,9 +68,7 @@ def hosts() -> Iterator[Fleet]:
         imports = [subprocess.Popen([*one, archive, TRAEFIK]) for one in commands]
         assert [0, 0] == [one.wait() for one in imports]
         for name in NAMES:
-            for match in ACCEPTED:
-                made.rig.run(name, *f"iptables -w -A INPUT {match} -j ACCEPT".split())
-            made.rig.run(name, "iptables", "-w", "-P", "INPUT", "DROP")
+            close_with_ufw(made.rig, name)
         yield made
 
 

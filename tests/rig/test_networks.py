@@ -14,6 +14,7 @@ import pytest
 
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import eventually
+from tests.support.firewalls import close_with_ufw
 from tests.support.shop_hosts import PATIENT, Shop
 from tools.rig.answerer import ask, ask_over
 from tools.rig.fleet import CLIENTS, fleet
@@ -22,14 +23,6 @@ from tools.rig.traffic import load, service
 pytestmark = pytest.mark.engines
 
 WEB, APP, PLAIN = 8080, 8081, 8082
-
-FIREWALL = """
-iptables -w -A INPUT -i lo -j ACCEPT
-iptables -w -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
-iptables -w -A INPUT -p tcp --dport 4747 -j ACCEPT
-iptables -w -A INPUT -p udp --dport 4747 -j ACCEPT
-iptables -w -P INPUT DROP
-"""
 
 LOOK_UP = """
 #include <arpa/inet.h>
@@ -51,7 +44,7 @@ def stack():
         "MESHSWARM_NETWORK_WIREGUARD": "false",
     }
     with fleet("a", "b", "c", live_restore=("a", "b"), environment=settings) as hosts:
-        hosts.rig.run("a", "sh", "-ec", FIREWALL)
+        close_with_ufw(hosts.rig, "a")
         eventually(lambda: are_ready(hosts))
         services = {
             "web": service(on="!= a", replicas=2, ports=[f"{WEB}:80", f"{WEB}:80/udp"]),

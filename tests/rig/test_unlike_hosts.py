@@ -1,25 +1,35 @@
 """Hosts that differ take part as far as they can, and say what they cannot do.
 
 `a` and `b` have WireGuard, from its implementation in user space. `b` also has rules of the legacy
-iptables, and `c` has a route into the cluster's pool.
+iptables, and `c` has a route into the cluster's pool. `a` has the manual's lines for ufw, and `b`
+those for nftables. The engines set `ndots`, and newer ones add an option to each new network.
 """
 
+import os
 import socket
 import subprocess
 import sys
 
 import pytest
 
+from meshswarm.model.addresses import mac_of
 from meshswarm.network.devices import tunnel_of
 from tests.rig.test_services import are_ready
 from tests.support.dev import eventually
+from tests.support.firewalls import close_with_nftables, close_with_ufw
 from tests.support.shop_hosts import PATIENT, Shop
+from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.traffic import service
 
 pytestmark = pytest.mark.engines
 
 WEB, APP, APART, TAKEN = 8080, 8081, 8082, 8083
+
+BINDING = {"com.docker.network.bridge.host_binding_ipv4": "0.0.0.0"}
+DAEMON = {"dns-opts": ["ndots:2"]}
+if os.environ.get(SUITE_VARIABLE):  # engines before 24 refuse this setting
+    DAEMON |= {"default-network-opts": {"bridge": BINDING}}
 
 NAME_SERVER = """
 import socket
@@ -37,8 +47,11 @@ while True:
 
 @pytest.fixture(scope="module")
 def shop():
-    with fleet("a", "b", "c", environment=PATIENT) as hosts:
+    with fleet("a", "b", "c", environment=PATIENT, daemon=DAEMON) as hosts:
         shop, rig = Shop(hosts), hosts.rig
+        close_with_ufw(rig, "a")
+        rig.run("a", *f"iptables -w -I INPUT -p tcp --dport {TAKEN} -j ACCEPT".split())
+        close_with_nftables(rig, "b")
         eventually(lambda: are_ready(hosts))
         tunnels = {host: tunnel_of(shop.node(host).id) for host in "ab"}
         for host, name in tunnels.items():
@@ -60,6 +73,9 @@ def shop():
             "apart": service(on="== c", ports=[f"{APART}:80"]),
         }
         services["app"]["dns"] = [rig.address(CLIENTS)]
+        services["twice"] = service(on="== b", networks=["default", "safe"])
+        services["twice"]["dns_opt"] = ["ndots:1", "timeout:3"]
+        services["beside"] = service(on="== c")
         with shop.other_program:
             shop.said = shop.deploy(services, networks={"safe": {"driver_opts": {"encrypted": ""}}})
             shop.await_answers(WEB, APP, APART)
@@ -73,6 +89,27 @@ def test_traffic_between_hosts_with_wireguard_is_never_plain(shop):
         shop.rig.run(host, "sh", "-c", "iptables -w -I INPUT -i eth0 -p udp --dport 4747 -j DROP")
     assert shop.addresses("app", "safe") == [shop.ask("a", APP, "call web 80")["client"]]
     assert {shop.rig.address(CLIENTS)} == {shop.ask(host, WEB)["client"] for host in "ab"}
+
+
+def test_a_container_has_the_hardware_address_that_other_hosts_know_in_each_network(shop):
+    links = shop.execute("twice", "/bin/sh", "-c", "cat /sys/class/net/eth*/address").split()
+    (task,) = shop.tasks("twice")
+    assert 2 == len(links)
+    assert set(map(mac_of, task.addresses.values())) == set(links)
+
+
+def test_short_names_resolve_whatever_ndots_the_host_or_the_file_has(shop):
+    assert [shop.virtual("web", "safe")] == shop.ask("a", APP, "resolve web")
+    assert "1 packets received" in shop.execute("twice", "/bin/ping", "-c1", "shop-app-1")
+    assert "timeout:3" in shop.execute("twice", "/bin/cat", "/etc/resolv.conf")
+    assert "shop_twice: `ndots` in `dns_opt` has no effect" in " ".join(shop.said.split())
+
+
+def test_tasks_share_a_network_to_which_the_engine_has_added_options(shop):
+    for host, name in (("b", "shop_safe"), ("c", "shop_default")):
+        listed = shop.hosts.engines[host].docker("network", "ls", "--format={{.Name}}")
+        assert [name] == [one for one in listed.split() if one.startswith(name)]
+    assert "c" == shop.ask("c", APART, "call beside 80")["node"]
 
 
 def test_a_host_outside_the_overlay_says_why_and_still_has_all_ports(shop):

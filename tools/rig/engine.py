@@ -69,6 +69,8 @@ class Engine:
         self.folder = rig.scratch / f"{host}.engine"
         self.socket = self.folder / "sock"
         self.log = rig.scratch / f"{host}.engine.log"
+        self.settings = _daemon_settings()
+        """The content of its daemon.json at the next boot."""
         self._rig = rig
         self._live_restore = live_restore
         self._first: subprocess.Popen[bytes] | None = None
@@ -94,7 +96,7 @@ class Engine:
     def power_on(self) -> None:
         """Start the host's first process and the daemon, and do not wait for the daemon."""
         self.folder.mkdir(exist_ok=True)
-        (self.folder / "daemon.json").write_text(json.dumps(_daemon_settings()))
+        (self.folder / "daemon.json").write_text(json.dumps(self.settings))
         booted = self.folder / "booted"
         booted.unlink(missing_ok=True)
         namespaces = [

@@ -146,10 +146,15 @@ class Fleet:
 
 @contextmanager
 def fleet(
-    *names: str, live_restore: Collection[str] = (), environment: Mapping[str, str] | None = None
+    *names: str,
+    live_restore: Collection[str] = (),
+    environment: Mapping[str, str] | None = None,
+    daemon: Mapping[str, object] | None = None,
 ) -> Iterator[Fleet]:
     """These hosts, booted, and this thread on a further one; all of it is gone afterwards."""
     with raised(*names, CLIENTS) as rig, rig.entered(CLIENTS):
         made = Fleet(rig, live_restore, environment or {})
+        for engine in made.engines.values():
+            engine.settings |= daemon or {}
         made.boot(*names)
         yield made

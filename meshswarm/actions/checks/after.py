@@ -8,6 +8,7 @@ from meshswarm.actions.checks.network_warnings import (
     node_warnings,
     pairs_apart,
     port_warnings,
+    resolver_warnings,
 )
 from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.checks.volume_warnings import volume_warnings
@@ -63,6 +64,7 @@ def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Te
         texts = {pair.text for pair in pairs}
         found = [in_one_line(stack, pairs), *(one for one in found if one not in texts)]
     _warn_of_first(found, "services lack their external networks", tell)
+    _warn_of_first(resolver_warnings(view, specs), "services set `ndots`", tell)
     warn_of_apart(view, stack, tell)
 
 

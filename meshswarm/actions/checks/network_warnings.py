@@ -18,6 +18,7 @@ from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
+from meshswarm.network.attachment import is_ndots
 from meshswarm.network.endpoints import open_ports
 from meshswarm.store.view import View
 
@@ -120,6 +121,17 @@ def node_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
         for trouble in node.description.wire.problems if is_alone else overlay.troubles(node):
             names.setdefault(trouble, []).append(node.name)
     return [f"{in_words(nodes)}: {trouble}" for trouble, nodes in names.items()]
+
+
+def resolver_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return a warning for each of these services whose containers do not get their `ndots`."""
+    return [
+        f"{spec.name}: `ndots` in `dns_opt` has no effect in a network across hosts, since the "
+        "engine would then find no service by its short name"
+        for spec in specs
+        if any(map(is_ndots, spec.task.options.get("dns_opt", ())))
+        and any(use.name in view.networks for use in spec.task.networks)
+    ]
 
 
 def port_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:

@@ -15,10 +15,15 @@ _USERS = "DOCKER-USER"
 _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 
 
-def admit() -> None:
+def admit() -> bool:
     """Add our rule where it is missing. In `DOCKER-USER` it comes after the operator's rules, so
-    that they guard published ports as before. Raises `OSError`."""
+    that they guard published ports as before.
+
+    Return whether the engine has rules in iptables. Raises `OSError`.
+    """
+    has_engine = False
     for program, lines in _listings():
+        has_engine |= "-N DOCKER" in lines
         forward = _USERS if f"-A FORWARD -j {_USERS}" in lines else "FORWARD"
         for chain in ("INPUT", forward):
             rules = [line for line in lines if line.startswith(f"-A {chain} ")]
@@ -28,6 +33,7 @@ def admit() -> None:
                 programs.run(program, "-w", "-I", chain, str(before + 1), *_RULE)
         if forward == _USERS and _line("FORWARD") in lines:
             programs.run(program, "-w", "-D", "FORWARD", *_RULE)
+    return has_engine
 
 
 def withdraw() -> None:

@@ -40,6 +40,7 @@ class Kernel:
         self._loaded = ""
         self._udp_targets: set[tuple[int, str, int]] = set()
         self._is_checked = False
+        self._engine_had_rules = False
 
     def doubt(self) -> None:
         """Let the next pass compare everything with the kernel. A firewall that reloads deletes our
@@ -68,8 +69,7 @@ class Kernel:
             self._forget_flows(udp, node_address(outlook.me.wire.pool, outlook.me.number))
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
-                firewall.admit()
-                self._check_engine()
+                self._check_engine(is_in_iptables=firewall.admit())
             self._is_checked = True
 
     def clear(self) -> None:
@@ -101,8 +101,17 @@ class Kernel:
         if ports and not programs.find("conntrack"):
             raise OSError("install conntrack (`apt install conntrack`)")
 
-    def _check_engine(self) -> None:
+    def _check_engine(self, *, is_in_iptables: bool) -> None:
+        """Report an engine that has lost its rules. One that never had any may be set up so."""
         is_strict = self._has_table(_ENGINE_TABLE)
+        with self._step("let containers reach the outside"):
+            if is_in_iptables or is_strict:
+                self._engine_had_rules = True
+            elif self._engine_had_rules:
+                raise OSError(
+                    "the engine's firewall rules were deleted, as by `nft flush ruleset`; "
+                    "`systemctl restart docker` restores them"
+                )
         if is_strict and f"{MARK:x}" not in self._run(f"list table {_ENGINE_TABLE}"):
             raise OSError(f"start dockerd with --bridge-accept-fwmark={MARK:#x}/{MARK_MASK:#x}")
 

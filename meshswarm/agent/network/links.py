@@ -112,7 +112,7 @@ def _route(outlook: Outlook) -> None:
     _address(WIRE, node_address(pool, outlook.me.number), has_mac=True)
     ruled, has_first = _rules()
     numbers = [peer.number for peer in outlook.peers.values()]
-    first = [] if has_first else [f"rule add {_FROM_WIRE}"]
+    first = [] if has_first else [f"rule add {_FROM_WIRE} {devices.KEPT}"]
     programs.batch("ip", [*first, *devices.return_commands(pool, numbers, ruled)])
     _set("ip_forward", 1)
     _set(f"conf/{WIRE}/src_valid_mark", 1)  # for a strict `rp_filter`

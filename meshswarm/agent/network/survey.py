@@ -31,6 +31,9 @@ USUAL_MTU = 1_500
 _CLAIM = "\0meshswarm-overlay"
 """The socket address with which one node claims the host's network."""
 
+_NOT_IN_KERNEL = ("Unknown device type", "not supported")
+"""The words with which `ip` says that the kernel lacks a kind of device."""
+
 
 class Survey:
     """Describes this node's wire. `engine` is the URL of its Docker engine, if one is set."""
@@ -98,8 +101,9 @@ class Survey:
             return "its engine is remote or rootless: set `agent.docker_host` to the host's own"
         if not all(map(programs.find, ("ip", "bridge"))):
             return "iproute2 is not installed: `apt install iproute2`"
-        is_in_use = devices.WIRE in links.present()
-        return programs.inside(None, _missing_in_kernel) or ("" if is_in_use else self._overlap())
+        if devices.WIRE in links.present():  # an earlier process has passed the trials
+            return ""
+        return programs.inside(None, _missing_in_kernel) or self._overlap()
 
     def _measured(self, wire: Wire) -> Wire:
         key = wire.public_key or self._public_key()
@@ -171,9 +175,15 @@ def _has_wireguard() -> bool:
 
 
 def _can_add(*kind: str) -> bool:
+    """Return whether the kernel has this kind of device.
+
+    :raises OSError: if the kernel has not said so. A timeout must not turn encryption off.
+    """
     try:
         programs.run("ip", "link", "add", "trial", "type", *kind)
     except OSError as error:
+        if not any(words in str(error) for words in _NOT_IN_KERNEL):
+            raise
         log.debug("no device of type=%s: %s", kind[0], error)
         return False
     return True

@@ -52,3 +52,25 @@ def test_a_kernel_without_vxlan_is_named(tmp_path, monkeypatch):
     (tmp_path / "ip").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "`modprobe vxlan`" in programs.inside(None, lambda: wire(tmp_path)).obstacle
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("kind", ["vxlan", "wireguard"])
+def test_a_trial_that_times_out_proves_nothing_and_is_repeated(tmp_path, monkeypatch, kind):
+    run, is_busy = programs.run, [True]
+
+    def on_busy_host(*words, **more):
+        if kind in words and is_busy:
+            raise OSError("`ip` did not end within 20 s")
+        return "" if "trial" in words else run(*words, **more)
+
+    def twice():
+        with survey(tmp_path) as one:
+            first = one.wire([OWN])
+            is_busy.clear()
+            return first, one.wire([OWN])
+
+    monkeypatch.setattr(programs, "run", on_busy_host)
+    first, second = programs.inside(None, twice)
+    assert "its network cannot be examined: `ip` did not end within 20 s" == first.obstacle
+    assert (False, True, 44) == (first.is_usable, second.is_usable, len(second.public_key))

@@ -193,7 +193,13 @@ def ranges_of(use: NetworkUse) -> Json:
 
 
 def differences_of(use: NetworkUse, found: Json) -> list[str]:
-    """Describe how an existing network differs from the requested one."""
+    """Describe how an existing network differs from the requested one.
+
+    A network that was made for these settings does not differ, whatever options the engine has
+    added from its `default-network-opts`.
+    """
+    if labels_of(found).get(SETTINGS_LABEL) == digest_of(use):
+        return []
     options: dict[str, str] = found.get("Options") or {}
     pairs: list[tuple[str, object, object]] = [
         (key, options.get(key), use.driver_options.get(key))

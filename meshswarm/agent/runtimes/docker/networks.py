@@ -106,12 +106,15 @@ class Networks:
                 self._release(use.name)
 
     async def join(self, named: Assignment, container: str, *, is_named: bool = True) -> None:
-        """Connect a container to its further networks; it was created in the first one.
+        """Connect a container to those of its networks in which it was not created.
 
         `named` is the task with the engine's names of its networks. With `is_named`, other
         containers find this one there by the service's name.
         """
-        for use in named.spec.networks[1:]:
+        further = named.spec.networks[1:]
+        found = await self._looks.run(self._engine.inspect, container) if further else None
+        joined = (found["NetworkSettings"]["Networks"] if found else None) or ()
+        for use in (one for one in further if one.name not in joined):
             endpoint = container_spec.endpoint_of(named, use)
             if not is_named:
                 endpoint["Aliases"] = []

@@ -54,7 +54,8 @@ LEAST_RESERVATION_BYTES = 6 << 20
 """The smallest reservation of memory that engines accept. Smaller ones only guide placement."""
 
 MAC_ADDRESS_SINCE = "1.44"
-"""The first version of the engine's API with a separate hardware address in each network."""
+"""The first version of the engine's API that creates a container in several networks, with a
+separate hardware address in each."""
 
 _RECURSIVE: Mapping[str, dict[str, bool]] = {
     "enabled": {},
@@ -172,7 +173,7 @@ def config_of(
         "ExposedPorts": {_port_key(port): {} for port in spec.ports},
         "HostConfig": host,
     }
-    _add_network(assignment, config)
+    _add_networks(assignment, config, traits.api_version)
     if spec.entrypoint is not None:
         config["Entrypoint"] = list(spec.entrypoint) or [""]  # [""] clears the image's
     if spec.command is not None:
@@ -217,18 +218,22 @@ def _exposed(port: str) -> list[str]:
     return [f"{one}/{protocol or 'tcp'}" for one in range(int(first), int(last or first) + 1)]
 
 
-def _add_network(assignment: Assignment, config: dict[str, Any]) -> None:
-    """Add the network in which the container is created. It joins further ones before its start."""
+def _add_networks(assignment: Assignment, config: dict[str, Any], api_version: str) -> None:
+    """Add the networks in which the container is created. Older engines take only the first.
+
+    Engines 28.0 to 29.2 give a random hardware address to a container that joins a network later.
+    Other hosts would not know that address, and would send its frames to all hosts.
+    """
     spec = assignment.spec
     if spec.network_service is not None:
         config["HostConfig"]["NetworkMode"] = _anchor_of(assignment.task, spec)
     elif spec.network_mode is not None:
         config["HostConfig"]["NetworkMode"] = spec.network_mode.value
     elif spec.networks:
-        first = spec.networks[0].name
-        config["HostConfig"]["NetworkMode"] = first
-        endpoint = endpoint_of(assignment, spec.networks[0])
-        config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoint}}
+        config["HostConfig"]["NetworkMode"] = spec.networks[0].name
+        uses = spec.networks[:1] if version_lt(api_version, MAC_ADDRESS_SINCE) else spec.networks
+        endpoints = {use.name: endpoint_of(assignment, use) for use in uses}
+        config["NetworkingConfig"] = {"EndpointsConfig": endpoints}
 
 
 def _shared_modes(task: Task, spec: TaskSpec) -> dict[str, str]:

@@ -44,6 +44,12 @@ _SENTENCES = (
         "those that nobody uses, `default-address-pools` in its daemon.json adds more",
     ),
     (
+        r"iptables failed: .*(?:No chain/target/match by that name|Chain '\S+' does not exist)",
+        Reason.NETWORK_FAILED,
+        "the engine's firewall rules were deleted, as by `nft flush ruleset`: "
+        "`systemctl restart docker` on this node restores them",
+    ),
+    (
         r"unknown runtime specified (\S+)|unknown or invalid runtime name: (\S+)",
         Reason.CREATE_FAILED,
         "the engine of this node has no runtime {}: install it and name it under `runtimes` in the "
