@@ -111,7 +111,12 @@ def _read(path: Path) -> dict[str, object]:
             "no key file", where=str(path), hint="`meshswarm config init` makes one per node"
         ) from error
     except PermissionError as error:
-        raise Denied("not allowed to read the key file", where=str(path)) from error
+        raise Denied(
+            "not allowed to read the key file",
+            where=str(path),
+            hint="run the command with `sudo`, or get a key of your own: `sudo meshswarm client "
+            "add NAME` on a manager",
+        ) from error
     except OSError as error:
         raise Corrupt(f"cannot read the key file: {error.strerror}", where=str(path)) from error
     if len(text) > FILE_BYTES_MAX:

@@ -8,6 +8,9 @@ from meshswarm.ids import NodeId, Version
 from meshswarm.model.access import Access
 from meshswarm.model.node import NodeRole
 
+ROOT_PREFIX = "root@"
+"""With a manager's name, the name of the client that root uses there. Users' names have no `@`."""
+
 
 class MemberRole(Enum):
     """The part that the owner of a key has in the cluster."""
@@ -48,6 +51,11 @@ class Member:
     def leaves(self) -> bool:
         """Return whether the node is being removed."""
         return self.leaves_by_ms is not None
+
+    @property
+    def is_root(self) -> bool:
+        """Return whether this is the client that root uses on a manager."""
+        return self.role is MemberRole.CLIENT and self.name.startswith(ROOT_PREFIX)
 
     @property
     def is_removed(self) -> bool:

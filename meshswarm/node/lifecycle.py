@@ -13,6 +13,7 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.api.backend import Backend
@@ -47,6 +48,7 @@ from meshswarm.node.part_settings import (
     own_keys,
 )
 from meshswarm.node.role import Again, RoleWatch
+from meshswarm.node.root_access import keep_root_access
 from meshswarm.node.roster_file import RosterFile
 from meshswarm.node.start import NodeStart, addresses_of, refuse_lost_data, removed_node, start_of
 from meshswarm.settings import Settings
@@ -155,7 +157,7 @@ async def _serve(
                     settings, endpoint, restored, keys, start, unlock_key
                 )
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
-            works = _manager_parts(settings, manager, endpoint, agent) if manager else {}
+            works = _manager_parts(settings, manager, endpoint, agent, keys) if manager else {}
             leaving = LeaveRequests(data_dir.path, agent.leave)
             works |= {"agent": agent.run, "role": roles.run, "leaving": leaving.run}
             running = [parts.create_task(work(), name=name) for name, work in works.items()]
@@ -326,11 +328,12 @@ def _agent(
 
 
 def _manager_parts(
-    settings: Settings, manager: ManagerNode, endpoint: Endpoint, agent: Agent
+    settings: Settings, manager: ManagerNode, endpoint: Endpoint, agent: Agent, keys: KeyPair
 ) -> dict[str, Work]:
     serve_features(manager, endpoint)
     return {
         "manager": manager.run,
+        "root access": partial(keep_root_access, manager, keys, settings.node.data_dir),
         **leader_parts(manager, endpoint, agent),
         "http": HttpServer(Backend(settings, manager, endpoint)).run,
     }

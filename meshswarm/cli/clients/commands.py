@@ -244,12 +244,12 @@ async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:
 
 
 def present_clients(view: View) -> dict[str, Member]:
-    """Return the clients that may use the cluster, by name in alphabetical order."""
+    """Return the clients that users have added, by name in alphabetical order."""
     members = sorted(view.members.values(), key=lambda member: member.name)
     return {
         member.name: member
         for member in members
-        if member.role is MemberRole.CLIENT and not member.is_removed
+        if member.role is MemberRole.CLIENT and not (member.is_removed or member.is_root)
     }
 
 

@@ -17,6 +17,7 @@ from meshswarm.cli.contexts.files import (
     file_named,
 )
 from meshswarm.cli.contexts.line import context_of, line_in, line_of
+from meshswarm.cli.contexts.manager import is_node_file
 from meshswarm.cli.contexts.named import portable
 from meshswarm.cli.terminal.complete import complete_context
 from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
@@ -233,7 +234,7 @@ def row_of(name: str, file: Path, used: Found | None) -> Row:
 
 def _described(file: Path) -> dict[str, object]:
     """Return what the context in this file says. Raises `MeshswarmError` if it is not valid."""
-    context = line_in(file) or load_client_context(file)
+    context = portable(file) if is_node_file(file) else line_in(file) or load_client_context(file)
     client = context.client
     return {
         "cluster": context.cluster.name,

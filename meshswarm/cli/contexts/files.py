@@ -20,6 +20,9 @@ DEV, USER, SYSTEM = "dev", "user", "system"
 """The names of contexts that other commands or people write: that of the last `meshswarm dev`, the
 user's `client.toml`, and the system's."""
 
+MANAGER = "manager"
+"""The name of the context that follows from the settings and the key of this host's manager."""
+
 
 @frozen
 class Found:
@@ -44,6 +47,12 @@ def config_home() -> Path:
 def user_context() -> Path:
     """Return the path of this user's own client context."""
     return config_home() / "client.toml"
+
+
+def node_file() -> Path:
+    """Return the usual path of the settings of this host's node."""
+    own = config_home() / "node.toml"
+    return own if os.geteuid() != 0 and isfile(own) else SYSTEM_CONTEXT.with_name("node.toml")
 
 
 def named_folder() -> Path:
@@ -117,6 +126,10 @@ def built_in_contexts() -> dict[str, Path]:
     older = [file for file in dev_contexts() if file != latest]
     dev = [(DEV, latest), *((str(file), file) for file in older)]
     own = [(USER, user_context()), (SYSTEM, SYSTEM_CONTEXT)]
+    if not any(isfile(file) for _, file in own) and isfile(node_file()):
+        from meshswarm.cli.contexts.manager import is_manager
+
+        own = [(MANAGER, node_file())] if is_manager(node_file()) else []
     places = [*dev, *own] if latest is not None and _runs(latest) else [*own, *dev]
     return {name: file for name, file in places if file is not None and isfile(file)}
 
@@ -129,11 +142,13 @@ def everything() -> dict[str, Path]:
 def file_named(text: str) -> Path:
     """Return the file that `--context` means: that of the context with this name, or this path.
 
-    A file in the current folder comes before the names `dev`, `user` and `system`.
+    A file in the current folder comes before the names `dev`, `user`, `system` and `manager`.
     """
     path = Path(text)
     if (named := named_contexts().get(text)) is not None:
         return named
+    if text == MANAGER and not isfile(path):
+        return node_file()
     if text in (DEV, USER, SYSTEM) and not isfile(path):
         return built_in_contexts().get(text, path)
     return path
@@ -187,6 +202,7 @@ _WHY = {
     DEV: "the last `meshswarm dev` of this host",
     USER: "this user's client.toml",
     SYSTEM: "the client.toml of this host",
+    MANAGER: "this host is a manager",
 }
 
 
@@ -194,7 +210,7 @@ def current() -> Found:
     """Return the context that commands use without `--context`.
 
     That is the one which the user chose, or else that of a running `meshswarm dev`, the user's, the
-    system's, or that of a stopped `meshswarm dev`.
+    system's, that of this host's manager, or that of a stopped `meshswarm dev`.
 
     :raises NotFound: if the chosen context is gone, or if none was chosen and no other exists.
     """
@@ -216,8 +232,11 @@ def current() -> Found:
             f"no context is chosen; there are: {', '.join(named)}",
             hint=f"meshswarm context use {named[0]}",
         )
+    hint = "name one with `--context PATH`, or start a cluster on this host with `meshswarm dev`"
+    if isfile(node_file()):
+        hint = "run the command as root on a manager, or `meshswarm client add NAME` there"
     raise NotFound(
         "no cluster to connect to: there is no client context",
         details=[f"there is no {user_context()}", f"there is no {SYSTEM_CONTEXT}"],
-        hint="name one with `--context PATH`, or start a cluster on this host with `meshswarm dev`",
+        hint=hint,
     )

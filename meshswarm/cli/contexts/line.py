@@ -10,13 +10,21 @@ from pathlib import Path
 
 from attrs import frozen
 
+from meshswarm.cli.contexts.manager import is_node_file, managers_of
 from meshswarm.errors import Invalid
 from meshswarm.formats import codec
 from meshswarm.formats.pasted_line import CONTEXT, LINE_LENGTH_MAX, decode, encode
 from meshswarm.ids import ClusterId
 from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
-from meshswarm.settings import ClientSection, ClusterSection, ManagerRow, load_client_context
+from meshswarm.node.root_key import root_key, saved_number
+from meshswarm.settings import (
+    ClientSection,
+    ClusterSection,
+    ManagerRow,
+    load_client_context,
+    load_settings,
+)
 
 FILE_BYTES_MAX = 2 * LINE_LENGTH_MAX
 """How much of a file is searched for a line to paste."""
@@ -53,7 +61,7 @@ def line_of(context: PortableContext) -> str:
 
 
 def context_in(file: Path) -> PortableContext:
-    """Return the context in this file, which is a `client.toml`, or has a line to paste.
+    """Return the context in this file: a `client.toml`, a line to paste, or a manager's settings.
 
     A line may stand behind `meshswarm context add`, as `meshswarm client add` prints it. So its
     output can be a secret of the cluster, for a job that uses the cluster.
@@ -62,6 +70,11 @@ def context_in(file: Path) -> PortableContext:
     """
     if (whole := line_in(file)) is not None:
         return whole
+    if is_node_file(file):
+        settings = load_settings(file, {})
+        managers, number = managers_of(settings), saved_number(settings.node.data_dir)
+        own = root_key(keys.load(settings.key_file), number)
+        return PortableContext(cluster=settings.cluster, client="root", keys=own, managers=managers)
     context = load_client_context(file)
     return PortableContext(
         cluster=context.cluster,

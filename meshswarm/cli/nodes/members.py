@@ -12,6 +12,7 @@ from meshswarm.calls.status_request import ask_each
 from meshswarm.cli.cluster.status_tables import votes_of
 from meshswarm.cli.contexts.connection import ask, context_for
 from meshswarm.cli.contexts.known_managers import doubt_managers
+from meshswarm.cli.contexts.manager import is_node_file
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
 from meshswarm.cli.terminal.messages import say
@@ -151,7 +152,7 @@ def leave(
     settings = load_settings(settings_file(config), os.environ)
     own = settings.me
     context = context_for(settings.cluster.id, options.context)
-    if context is None:
+    if context is None or is_node_file(context):  # the key of root would end with the node
         start_of(settings, RosterFile(settings.node.data_dir).load())  # refuse a removed node
         kept = ask_to_leave(settings.node.data_dir, own.name, timeout, wait=not detach)
         _tell_kept(kept, detach)

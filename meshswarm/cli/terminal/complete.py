@@ -44,7 +44,7 @@ def complete_client(ctx: typer.Context, incomplete: str) -> list[str]:
 
     members = _view(ctx, "members").members.values()
     clients = [one for one in members if one.role is MemberRole.CLIENT and not one.is_removed]
-    return _beginning(incomplete, (one.name for one in clients))
+    return _beginning(incomplete, (one.name for one in clients if not one.is_root))
 
 
 def complete_job(ctx: typer.Context, incomplete: str) -> list[str]:

@@ -367,3 +367,21 @@ def test_a_broken_context_is_listed_with_its_error(capsys: Capture) -> None:
     folder.joinpath("bad.toml").write_text("managers = 3\n")
     (row,) = rows(capsys)
     assert (row["name"], row["error"], row["managers"]) == ("bad", "3 settings are wrong", [])
+
+
+def test_a_manager_without_a_client_context_uses_its_own_key(
+    monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    with open_folder() as folder:
+        for variable in "XDG_CONFIG_HOME", "XDG_STATE_HOME":
+            monkeypatch.setenv(variable, str(folder))
+        system = written(folder, "etc")
+        monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", system)
+        system.with_name("n1.toml").rename(system.with_name("node.toml"))
+        assert current().name == "system"
+        system.unlink()
+        assert used(capsys) == ("manager", "this host is a manager")
+        system.with_name("n1.key").chmod(0)
+        with unprivileged():
+            assert main(["node", "ls"]) != 0
+        assert "hint: run the command with `sudo`" in capsys.readouterr().err
