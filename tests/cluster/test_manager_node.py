@@ -200,9 +200,11 @@ async def test_a_manager_whose_journal_is_damaged_is_repaired_by_its_peers(
         hurt.start()
         await until(lambda: "the log is not complete" in caplog.text)
         await until(lambda: "voting again" in caplog.text)
-        assert hurt.manager_node is not None
+        repaired = hurt.manager_node
+        assert repaired is not None
         assert len((await hurt.read()).services) == 20
-        assert hurt.manager_node.status()["journal"]["damage"] is None
+        # The journal's thread removes the note after the core has begun to vote again.
+        await until(lambda: repaired.status()["journal"]["damage"] is None)
         # It counts again: with the third one gone, the two make a majority.
         third = next(m for m in cluster.members if m not in (hurt, leader))
         await third.stop()
