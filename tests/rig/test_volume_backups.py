@@ -130,9 +130,12 @@ def test_a_backup_survives_its_leader_and_is_restored_after_the_loss_of_the_node
     eventually(lambda: "begun" in inside(hosts, "ls /"))
     [leader] = [row["name"] for row in dev.rows("node", "ls") if row["leader"]]
     hosts.kill_node(leader)
-    hosts.start_node(leader)
+    eventually(lambda: "down" in dev.try_("node", "ls", "--filter", f"name={leader}").stdout)
     inside(hosts, "rm /hold")
-    eventually(lambda: dev.rows("job", "history", JOB)[0]["phase"] == "complete")
+    hosts.start_node(leader)
+    eventually(lambda: dev.rows("job", "history", JOB)[0]["phase"] in ("complete", "failed"))
+    assert dev.rows("job", "history", JOB)[0]["phase"] == "complete", dev.run("events")
+    eventually(lambda: dev.try_("node", "ls").stdout.count("ready") == 3)
     [name] = kept(dev)
     assert name not in earlier
 

@@ -9,7 +9,7 @@ from meshswarm.model import volume_backup as backups
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.volume_backup import BackupSource, Upload, name_parts
 from meshswarm.store.command_access import Touched, check_stacks
-from meshswarm.store.lookups.volume_backups import source_of
+from meshswarm.store.lookups.volume_backups import NodeDown, source_of
 from meshswarm.store.view import View
 
 
@@ -39,7 +39,10 @@ def _check_keeper(view: View, call: NodeCall) -> None:
     for run in view.runs.values():
         spec = view.services[run.service_id].spec.backup
         if spec is not None and is_for_worker(spec) and not run.phase.is_over:
-            due = evolve(source_of(view, spec, "`node`"), timeout_s=asked.timeout_s)
+            try:
+                due = evolve(source_of(view, spec, "`node`"), timeout_s=asked.timeout_s)
+            except NodeDown as error:  # the mesh would pass it on as a final `Conflict`
+                raise Unavailable(error.message) from error
             if due == asked and call.node_id == due.node_id:
                 return
     if any(is_for_worker(job.spec.service.backup) for job in view.jobs.values()):

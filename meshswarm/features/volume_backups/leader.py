@@ -18,7 +18,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.volume_backup import KEEP, TIMEOUT_S, BackupSpec, KeepOrder, backup_name
-from meshswarm.store.lookups.volume_backups import keeper_of, source_of
+from meshswarm.store.lookups.volume_backups import NodeDown, keeper_of, source_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.jobs import SetRun
 from meshswarm.store.view import Table, View
@@ -29,7 +29,7 @@ MAX_AT_ONCE = 4
 """How many scheduled backups are made at a time. Further runs wait."""
 
 PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
-"""The pauses between attempts that meet a passing obstacle, such as a task that restarts."""
+"""The pauses between attempts that meet a passing obstacle, such as a node that restarts."""
 
 LOOK_S = 0.5
 """How often a manager checks whether it leads, while a backup is under way."""
@@ -80,7 +80,7 @@ class BackupRunner:
         for pause_s in PAUSES_S:
             try:
                 return await self._attempt(run, spec, timeout_s)
-            except Unavailable as error:
+            except (Unavailable, NodeDown) as error:
                 log.info("backup is tried again volume=%s: %s", spec.volume, error.message)
                 await asyncio.sleep(pause_s)
         return await self._attempt(run, spec, timeout_s)

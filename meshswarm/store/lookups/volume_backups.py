@@ -10,6 +10,10 @@ from meshswarm.store.lookups.volumes import places_of, refuse_path, refuse_slot
 from meshswarm.store.view import View
 
 
+class NodeDown(Conflict):
+    """A node that a backup needs is down. Scheduled backups wait a while for its return."""
+
+
 def holders(view: View, volume: str) -> list[NodeId]:
     """Return the nodes that have the volume of a slot; without any, those whose tasks mount it."""
     held = {places_of(row).get(volume) for row in view.held_volumes.values()}
@@ -42,7 +46,8 @@ def source_of(view: View, spec: BackupSpec, option: str) -> BackupSource:
     """Return the request for this backup. Raises `Unavailable` for obstacles that may pass soon."""
     node_id = node_with(view, spec.volume, spec.node, option)
     if is_lost(view, node_id):
-        raise Conflict(f"{spec.volume} is on {name_of(view, node_id)}, which is down")
+        refusal = NodeDown if node_id in view.nodes else Conflict
+        raise refusal(f"{spec.volume} is on {name_of(view, node_id)}, which is down")
     if (transfer := transfer_using(view, node_id, spec.volume)) is not None:
         raise Unavailable(
             f"{title_of(view, transfer)} is not finished", hint="meshswarm volume moves"
@@ -56,9 +61,10 @@ def keeper_of(view: View, spec: BackupSpec, source: NodeId) -> NodeId:
     if spec.to is None:
         return source
     node = view.node_named(spec.to)
-    if node is None or is_lost(view, node.id):
-        state = "is down" if node else "is not a node of the cluster"
-        raise Conflict(f"{spec.to}, which should keep the backup, {state}")
+    if node is None:
+        raise Conflict(f"{spec.to}, which should keep the backup, is not a node of the cluster")
+    if is_lost(view, node.id):
+        raise NodeDown(f"{spec.to}, which should keep the backup, is down")
     return node.id
 
 

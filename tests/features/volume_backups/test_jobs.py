@@ -1,5 +1,8 @@
 """Backups of volumes from the Compose file to their runs, and who may ask agents for them."""
 
+from collections.abc import Iterator
+from unittest.mock import AsyncMock, MagicMock
+
 import pytest
 from attrs import evolve
 
@@ -7,11 +10,14 @@ from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.compose.load import load
 from meshswarm.control.explain.why import why
 from meshswarm.errors import Denied, Invalid, Unavailable
+from meshswarm.features.volume_backups import leader
 from meshswarm.formats import codec
 from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.mesh.requests import Chunk
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.job import RunPhase
+from meshswarm.model.node import NodeState
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume_backup import BackupSource, BackupSpec, Upload
 from meshswarm.node.node_methods import METHODS
@@ -19,7 +25,7 @@ from meshswarm.reports.event_history import changes
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutStack
 from meshswarm.store.topics.jobs import RunJob
-from meshswarm.store.view import View
+from meshswarm.store.view import View, build_view
 from tests.support import builders
 from tests.support.jobs import JobCluster
 
@@ -123,3 +129,33 @@ def test_a_worker_gets_only_the_backup_that_it_should_keep_now() -> None:
     for other in (evolve(source, before=("id",)), evolve(source, volume="s_other")):
         with pytest.raises((Denied, Unavailable)):
             ask(other)
+
+
+@pytest.mark.parametrize("down", ["source", "keeper"])
+@pytest.mark.parametrize("returns", [True, False])
+async def test_a_run_waits_a_while_for_a_node_that_is_down(
+    monkeypatch: pytest.MonkeyPatch, down: str, returns: bool
+) -> None:
+    """A node that restarts slowly counts as down for a moment."""
+    cluster = JobCluster(*stack("node: source, to: keeper").jobs)
+    cluster.propose(RunJob(job_id=cluster.job(JOB).id))
+    [run] = cluster.view.runs.values()
+    nodes = {name: builders.node(name) for name in ("source", "keeper")}
+    healed = build_view(View(), nodes=nodes.values())
+    nodes[down] = evolve(nodes[down], state=NodeState.DOWN)
+    manager, link = MagicMock(), MagicMock()
+    manager.driver.feed.view = build_view(View(), nodes=nodes.values())
+    manager.proposals.propose = AsyncMock()
+    link.stream.return_value.__aenter__.return_value.__aiter__.return_value = [Chunk()]
+
+    def pauses() -> Iterator[float]:
+        yield 0
+        if returns:
+            manager.driver.feed.view = healed
+
+    monkeypatch.setattr(leader, "PAUSES_S", pauses())
+    runner = leader.BackupRunner(manager, AsyncMock(return_value=link))
+    await runner._carry_out(run, cluster.job(JOB).spec.service.backup, 1)
+    [end] = manager.proposals.propose.await_args.args
+    phase, words = (RunPhase.COMPLETE, "kept on keeper") if returns else (RunPhase.FAILED, "down")
+    assert (end.phase, end.message.endswith(words)) == (phase, True), end.message
