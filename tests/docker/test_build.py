@@ -50,6 +50,15 @@ async def test_arguments_hosts_labels_and_tags_are_applied(docker, tmp_path):
     assert docker.api.inspect_image(f"{STACK}-a:2")["Config"]["Labels"] == {"k": "v"}
 
 
+async def test_an_image_gets_back_its_only_name_after_a_build_took_it(docker, tmp_path):
+    await output_of(docker, tmp_path, "echo old")
+    old = docker.id_of(name := f"{STACK}-a:latest")
+    with docker.giving_back(old, name):
+        await output_of(docker, tmp_path, "echo new")
+        assert docker.id_of(name) != old
+    assert docker.api.inspect_image(old)["RepoTags"] == [name]
+
+
 async def test_limits_are_applied_by_a_builder_that_knows_them(docker, tmp_path):
     step = "grep shm /proc/mounts; echo files=$(ulimit -n)"
     output = await output_of(docker, tmp_path, step, "shm_size: 7m, ulimits: {nofile: 321}")

@@ -56,7 +56,7 @@ async def build_and_push(
                 users = unpinned_users(view, name, spec.name)
                 if users and (holder := engine.holder_of(name)):
                     # This may be a node's engine, where the name decides what these services run.
-                    resources.callback(engine.tag, holder, name)
+                    resources.enter_context(engine.giving_back(holder, name))
                     tell(note(f"in this host's engine, {name} stays the image of {listed(users)}"))
         else:
             builder = OnNode(client, spec.name, builder_named(view, node), tell)

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -77,6 +78,19 @@ class ClientEngine:
         """Give an image a name."""
         with self._translated():
             self.api.tag(image_id, *parse_repository_tag(name))
+
+    @contextmanager
+    def giving_back(self, image_id: str, name: str) -> Iterator[None]:
+        """Give an image its name back after the block, in which a build may take that name."""
+        # A containerd store forgets an image at once when a build takes its last name.
+        spare = f"meshswarm-during-build:{secrets.token_hex(4)}"
+        self.tag(image_id, spare)
+        try:
+            yield
+        finally:
+            self.tag(image_id, name)
+            with self._translated():
+                self.api.remove_image(spare, noprune=True)
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
