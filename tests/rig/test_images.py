@@ -192,7 +192,7 @@ def test_a_layer_that_decayed_on_both_keepers_comes_from_an_engine(user):
     user.run("image push rot:1 --from a")
     assert user.having("rot:1") == "abc"
     assert data == user.file("c", data).read_bytes()
-    assert DAMAGED in [one.event for one in view(user.hosts).find_node("c").events]
+    eventually(lambda: DAMAGED in [one.event for one in view(user.hosts).find_node("c").events])
 
 
 def test_a_full_disk_fails_only_its_node(user):

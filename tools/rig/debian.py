@@ -112,13 +112,17 @@ def python_version() -> str:
 
 
 def cached(name: str, inputs: Sequence[str], build: Callable[[Path], None]) -> Path:
-    """Return a folder of the cache. `build` fills it anew unless it was built from these inputs."""
-    folder, stamp = CACHE / name, CACHE / f"{name}.stamp"
+    """Return the cache's folder for these inputs. `build` fills it the first time.
+
+    Other inputs get another folder, because a run of another source tree may be using this one.
+    """
     digest = hashlib.sha256("\n".join(inputs).encode()).hexdigest()
+    folder = CACHE / f"{name}-{digest[:12]}"
+    stamp = folder.with_suffix(".stamp")
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (folder.exists() and stamp.exists() and stamp.read_text().startswith(digest)):
+        if not (folder.exists() and stamp.exists()):
             stamp.unlink(missing_ok=True)
             call("rm", "-rf", "--one-file-system", folder)
             folder.mkdir()
