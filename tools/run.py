@@ -137,12 +137,14 @@ def is_free(port: int) -> bool:
 
 
 def test(arguments: Sequence[str]) -> int:
-    """Check the code and run quick tests; or `--all`, `--long`, `--hosts`, or pytest's words."""
+    """Run checks and quick tests; or `--all`, `--long`, `--hosts`, `--vm`, or pytest's words."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each test process compiles all tests anew
     if list(arguments) == ["--all"]:
         return test_all()
     if list(arguments) == ["--long"]:
         return test_long()
+    if arguments and arguments[0] == "--vm":
+        return run("-m", "tools.rig.vm", *arguments[1:])
     if arguments and arguments[0] == "--hosts":
         return run("-m", "tools.rig.newest", *arguments[1:])
     if arguments:

@@ -1,0 +1,59 @@
+"""Use meshswarm on two virtual machines: `python3 tools/run.py test --vm [--keep] [STEP ...]`."""
+
+import argparse
+import sys
+from collections.abc import Sequence
+
+from tools.rig import debian
+from tools.rig.debian import CannotRun
+from tools.rig.vm import image, machines, steps
+from tools.rig.vm.steps import STEPS
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run the chosen steps. Raises `CannotRun` at the first one that fails."""
+    parser = _parser()
+    given = parser.parse_args(arguments)
+    if unknown := [name for name in given.steps if name not in STEPS]:
+        parser.error(f"there is no step {unknown[0]}; the steps are: {', '.join(STEPS)}")
+    if given.remove:
+        machines.remove()
+        return
+    files = image.built()
+    steps.wheels()  # the machines' network has no way out
+    if not given.steps:
+        machines.remove()
+    machines.connect(files)
+    try:
+        for machine in machines.MACHINES:
+            machine.power_on(files)
+        for name in given.steps or STEPS:
+            with debian.timed(name):
+                STEPS[name]()
+    finally:
+        if given.keep:
+            login = f"nsenter -t {machines.A.pid()} -n ssh -F {machines.SSH_CONFIG} root@a"
+            print(f"rig: the machines run on; log in with: {login}", file=sys.stderr)
+        else:
+            machines.remove()
+
+
+def _parser() -> argparse.ArgumentParser:
+    listing = [f"  {name:<16}{step.__doc__}" for name, step in STEPS.items()]
+    parser = argparse.ArgumentParser(
+        prog="tools/run.py test --vm",
+        epilog="\n".join(["steps:", *listing]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    without = "run these steps on the kept machines; without any, run all on new machines"
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=without)
+    parser.add_argument("--keep", action="store_true", help="leave the machines running")
+    parser.add_argument("--remove", action="store_true", help="only end the kept machines")
+    return parser
+
+
+if __name__ == "__main__":
+    try:
+        main(sys.argv[1:])
+    except CannotRun as error:
+        sys.exit(f"error: {error}")
