@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.agent.task_record import Held, TaskRecord
+from meshswarm.agent.task_record import Exit, Held, TaskRecord
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
 from meshswarm.network.endpoints import open_ports
@@ -70,7 +70,7 @@ def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
     elif end.code is None:
         state, reason = TaskState.FAILED, Reason.VANISHED
         message = end.message or "it ended while its agent was away; its exit code is unknown"
-    elif end.is_stopped and not end.out_of_memory:
+    elif end.is_stopped:
         state, reason = TaskState.FAILED, Reason.STOPPED
         message = (
             "it was stopped from outside the cluster, by hand or with its engine or host "
@@ -78,16 +78,21 @@ def ended(record: TaskRecord, held: Held, now_ms: int) -> TaskStatus:
         )
     elif end.code == 0:
         state, reason, message = TaskState.COMPLETE, Reason.COMPLETED, "it ended with exit code 0"
-    elif end.out_of_memory:
+    elif end.out_of_memory and end.signal_name == "SIGKILL":
         state, reason = TaskState.FAILED, Reason.OUT_OF_MEMORY
         message = f"it was killed for using more memory than its limit{_last_line(record)}"
     elif end.signal_name is not None:
         state, reason = TaskState.FAILED, Reason.SIGNALLED
-        message = f"it was ended by {end.signal_name}{_last_line(record)}"
+        message = f"it was ended by {end.signal_name}{_lost_process(end)}{_last_line(record)}"
     else:
         state, reason = TaskState.FAILED, Reason.EXITED
-        message = f"exit code {end.code}{_last_line(record)}"
+        message = f"exit code {end.code}{_lost_process(end)}{_last_line(record)}"
     return terminal(record, state, reason, message, held, now_ms)
+
+
+def _lost_process(end: Exit) -> str:
+    """Return a remark about a process that the task has outlived, perhaps by weeks."""
+    return " (earlier, one of its processes ran out of memory)" if end.out_of_memory else ""
 
 
 def _last_line(record: TaskRecord) -> str:

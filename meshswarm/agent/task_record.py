@@ -35,6 +35,7 @@ class Exit:
     """The exit code, or 128 + n for signal n, as shells and engines report it; None if nobody saw
     it."""
     out_of_memory: bool = False
+    """Whether the kernel ever killed one of the task's processes for lack of memory."""
     is_stopped: bool = False
     """Whether somebody stopped the task, or it ended with its engine."""
     failure: Reason | None = None

@@ -45,3 +45,27 @@ async def test_a_container_that_ended_with_its_engine_was_stopped(
         engine.forget_events()
         engine.start()
         await node.says(TaskState.FAILED, Reason.STOPPED)
+
+
+async def test_a_process_that_was_killed_long_ago_does_not_hide_a_power_cut(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    async with Node(engine, tmp_path).running(wanted()) as node:
+        await node.says(TaskState.RUNNING)
+        engine.containers[FIRST].out_of_memory = True
+        engine.stop()
+        engine.containers[FIRST].end(255)
+        engine.forget_events()
+        engine.start()
+        await node.says(TaskState.FAILED, Reason.STOPPED)
+
+
+async def test_a_task_that_outlived_a_killed_process_ends_with_its_own_code(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    async with Node(engine, tmp_path).running(wanted()) as node:
+        await node.says(TaskState.RUNNING)
+        engine.containers[FIRST].out_of_memory = True
+        engine.containers[FIRST].end(3)
+        status = await node.says(TaskState.FAILED, Reason.EXITED)
+        assert status.message.startswith("exit code 3 (earlier, one of its processes ran out of")

@@ -49,7 +49,7 @@ def exit_of(life: Life, cgroups: list[Path], spec: TaskSpec) -> Exit:
         return Exit(
             code=life.exit_code,
             out_of_memory=out_of_memory,
-            is_stopped=not out_of_memory and _was_stopped(life, launch_spec.stop_signal(spec)),
+            is_stopped=_was_stopped(life, launch_spec.stop_signal(spec)),
         )
     if life.boot_id != procfs.boot_id():
         return Exit(code=None, message="its host was restarted")

@@ -77,7 +77,7 @@ class Engine(EngineConnection):
         """Return the state of a container; None if it is gone or not ours."""
         found = self.inspect(container)
         held = held_of(found) if found else None
-        if held is None or held.exit is None or held.exit.out_of_memory:
+        if held is None or held.exit is None:
             return held
         if held.exit.code != 0 and container in self._signalled:
             return held
