@@ -128,3 +128,15 @@ def test_what_was_used_is_read_in_both_versions(tmp_path: Path) -> None:
     (second / "memory.stat").write_text("inactive_file 6000\n")
     assert {"cpu_ns": 2_500_000, "memory_bytes": 0} == cgroup.usage([second])
     assert {} == cgroup.usage([tmp_path / "gone"])
+
+
+@pytest.mark.parametrize(
+    ("version", "name", "most"), [(2, "memory.swap.max", 1), (1, "memory.memsw.limit_in_bytes", 2)]
+)
+def test_a_process_may_swap_as_much_as_a_container(
+    tree: Tree, version: int, name: str, most: int
+) -> None:
+    file = tree.make(tree.unit / "meshswarm-t1") / name
+    file.write_text("max")
+    Cgroups({"memory": tree.unit}, version).create(T1, Resources(memory_bytes=1 << 20))
+    assert str(most << 20) == file.read_text()

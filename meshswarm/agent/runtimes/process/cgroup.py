@@ -87,9 +87,19 @@ class Cgroups:
             directory = self._parents[controller] / f"meshswarm-{task_id}"
             directory.mkdir(exist_ok=True)
             (directory / name).write_text(text)
+            if controller == "memory":
+                _limit_swap(directory, limits.memory_bytes)
             if directory not in directories:
                 directories.append(directory)
         return directories
+
+
+def _limit_swap(directory: Path, memory_bytes: int) -> None:
+    """Allow as much swap as memory, as engines do. A kernel that counts no swap lacks the files."""
+    files = {"memory.swap.max": memory_bytes, "memory.memsw.limit_in_bytes": 2 * memory_bytes}
+    for name, most in files.items():
+        if (directory / name).exists():
+            (directory / name).write_text(str(most))
 
 
 def ran_out_of_memory(directories: list[Path]) -> bool:
