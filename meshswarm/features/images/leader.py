@@ -12,6 +12,7 @@ from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.image import Image, short
 from meshswarm.model.image_messages import DUTIES, FIND, Duties, Location, Source
 from meshswarm.model.node import Node, NodeRole
+from meshswarm.model.service import RuntimeKind
 from meshswarm.store.lookups.images import KEEPERS, engine_nodes, pinned_digests
 from meshswarm.store.lookups.volume_transfers import specs_moving_to
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
@@ -45,7 +46,7 @@ def check_needs(view: View, node_id: NodeId, digest: str) -> None:
     The target of a move counts as running the images of the tasks that move.
     """
     image = view.images.get(digest)
-    if image and (node_id in image.nodes or node_id in _keepers(image, _able(view))):
+    if image and (node_id in image.nodes or _keeps(view, node_id, image, _able(view))):
         return
     if any(digest in spec.digests for spec in specs_moving_to(view, node_id)):
         return
@@ -88,12 +89,10 @@ def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
     if not view.images and not held:
         return Duties(index=view.index)
     able, pinned = _able(view), pinned_digests(view)
-    # A node that just came back still counts as down, and must not drop its blobs for that.
-    able.setdefault(node_id, view.nodes[node_id])
     kept = {
         image.digest: tuple(one.digest for one in (image.manifest.config, *image.manifest.layers))
         for image in view.images.values()
-        if node_id in _keepers(image, able)
+        if _keeps(view, node_id, image, able)
     }
     return Duties(
         index=view.index,
@@ -105,6 +104,18 @@ def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
 
 def _able(view: View) -> dict[NodeId, Node]:
     return {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_TRANSFERS)}
+
+
+def _keeps(view: View, node_id: NodeId, image: Image, able: dict[NodeId, Node]) -> bool:
+    """Return whether the node that asks is a keeper of the image.
+
+    A node that just came back still counts as down, and must not drop its blobs for that. Neither
+    must a target of the push whose engine is away. Other nodes without an engine keep nothing.
+    """
+    node = view.nodes.get(node_id)
+    if node and (RuntimeKind.DOCKER in node.description.runtimes or node_id in image.nodes):
+        able = able | {node_id: node}
+    return node_id in _keepers(image, able)
 
 
 def _keepers(image: Image, able: dict[NodeId, Node]) -> list[NodeId]:

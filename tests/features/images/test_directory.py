@@ -39,6 +39,18 @@ def test_another_node_keeps_the_layers_of_a_keeper_that_is_down():
     assert all(DIGEST in duties_of(without_a, one.id, ()).pinned for one in (A, B, C))
 
 
+def test_a_node_without_an_engine_keeps_only_what_was_pushed_to_it():
+    b, c = (evolve(one, description=evolve(one.description, runtimes=())) for one in (B, C))
+    assert not duties_of(state(A, c), c.id, ()).pinned
+    assert DIGEST in duties_of(state(A, b), b.id, ()).pinned
+
+
+def test_a_node_that_still_counts_as_down_may_fetch_what_it_must_keep():
+    returned = state(A, evolve(C, state=NodeState.DOWN))
+    assert DIGEST in duties_of(returned, C.id, ()).pinned
+    check_needs(returned, C.id, DIGEST)
+
+
 def test_a_manager_that_has_not_read_its_log_lets_nothing_be_removed():
     with pytest.raises(Unavailable):
         duties_of(view(), A.id, [DIGEST])
