@@ -38,6 +38,7 @@ SEALED_PREFIX = "registry login for "
 
 _NAME = re.compile(r"[\w\[][\w.:\[\]-]*(/\w[\w.:-]*)*", re.ASCII)
 _ID = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{64}")
+_RATE_LIMIT = re.compile(r"toomanyrequests:|too many requests|pull rate limit", re.IGNORECASE)
 _HUB_NAMES = (HUB, "index.docker.io", "registry-1.docker.io")
 _HOST = re.compile(r"([a-z0-9][a-z0-9.-]{0,252}|\[[0-9a-f:]{2,39}\])(:[0-9]{1,5})?")
 
@@ -81,6 +82,19 @@ class RegistryAnswer:
     verdict: Verdict
     message: str = ""
     digest: str = ""
+
+    @property
+    def is_limited(self) -> bool:
+        """Return whether the registry's limit of requests is used up.
+
+        This is not a `Verdict`, since clients of release 0.3 could not read a new one.
+        """
+        return self.verdict is Verdict.NO_ANSWER and is_rate_limit(self.message)
+
+
+def is_rate_limit(message: str) -> bool:
+    """Return whether an engine's message says that a registry has answered with the status 429."""
+    return _RATE_LIMIT.search(message) is not None
 
 
 @frozen(kw_only=True)

@@ -156,7 +156,12 @@ def _unresolved(warnings: Sequence[Unresolved | Unpinned]) -> list[Unresolved]:
 
 
 async def _hint(client: Client, tag: Unresolved) -> str:
-    """Return how to log in, if the registry has refused access."""
+    """Return how to log in, if the registry has refused access or limits requests."""
+    if tag.answer.is_limited:
+        return (
+            f"a login may raise the limit: `meshswarm registry login {registry_of(tag.image)}`; "
+            "`deploy --resolve-image changed` asks less often"
+        )
     if tag.answer.verdict is not Verdict.DENIED:
         return ""
     from meshswarm.agent.runtimes.docker.engine.cli_settings import has_login

@@ -46,7 +46,8 @@ class Unresolved:
     @property
     def reason(self) -> str:
         """Return what went wrong, for people."""
-        what = f"{registry_of(self.image)} {_PHRASES[self.answer.verdict]}"
+        phrase = "limits requests" if self.answer.is_limited else _PHRASES[self.answer.verdict]
+        what = f"{registry_of(self.image)} {phrase}"
         return f"image {self.image}: {what} ({self.answer.message})"
 
     def __str__(self) -> str:

@@ -101,7 +101,8 @@ class _Survey:
         }
         self._copies: dict[NodeId, dict[str, EngineCopy]] = {}
         self._failures: dict[NodeId, str] = {}
-        self._silent_registries: set[str] = set()
+        self._given_up: dict[str, RegistryAnswer] = {}
+        """The last answers of the registries that are silent, or that limit requests."""
         self._turns = asyncio.Semaphore(MAX_QUESTIONS)
 
     async def ask_engines(self) -> None:
@@ -145,13 +146,16 @@ class _Survey:
     async def _ask_in_time(self, spec: ServiceSpec) -> RegistryAnswer:
         host = registry_of(_tag(spec))
         async with self._turns:
-            if host not in self._silent_registries:
+            if host not in self._given_up:
                 try:
                     async with asyncio.timeout(ASK_S):
-                        return await self._ask_in_turn(spec)
+                        answer = await self._ask_in_turn(spec)
+                    if not answer.is_limited:
+                        return answer
                 except TimeoutError:
-                    self._silent_registries.add(host)
-        return RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {ASK_S:g} s")
+                    answer = RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {ASK_S:g} s")
+                self._given_up[host] = answer
+        return self._given_up[host]
 
     async def _ask_in_turn(self, spec: ServiceSpec) -> RegistryAnswer:
         """Ask through up to three nodes: they differ in their logins and in what they reach."""
@@ -166,9 +170,10 @@ class _Survey:
         ]
         answers = []
         for node_id in dict.fromkeys(one.id for one in (suited[0], *managers[:1], suited[-1])):
-            answers.append(await self._ask_through(node_id, _tag(spec)))
-            if answers[-1].verdict in (Verdict.ACCEPTED, Verdict.UNKNOWN_IMAGE):
-                return answers[-1]
+            answer = await self._ask_through(node_id, _tag(spec))
+            if answer.verdict in (Verdict.ACCEPTED, Verdict.UNKNOWN_IMAGE) or answer.is_limited:
+                return answer
+            answers.append(answer)
         return answers[0]
 
     async def _ask_through(self, node_id: NodeId, tag: str) -> RegistryAnswer:

@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.registries import resolving
+from meshswarm.agent.runtimes.docker.engine.errors import pull_failure, registry_refusal
 from meshswarm.agent.runtimes.docker.images.registry_calls import copy_of
 from meshswarm.cli.main import main
 from meshswarm.errors import Unavailable
@@ -247,3 +248,23 @@ def test_a_spec_with_another_image_loses_its_digest():
 )
 def test_an_engine_tells_where_an_image_came_from(described, version, copy):
     assert copy == copy_of("app:1", {"RepoDigests": [f"app@{OLD}"], **described}, version)
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        "toomanyrequests: You have reached your pull rate limit. See: the page on limits",
+        'Get "https://registry.test/v2/": toomanyrequests: retry-after: 1s, allowed: 4/minute',
+        "unexpected status from HEAD request: 429 Too Many Requests",
+    ],
+)
+def test_a_registry_that_limits_requests_is_asked_once(cluster, capsys, monkeypatch, said):
+    monkeypatch.setattr(resolving, "MAX_QUESTIONS", 1)
+    cluster.deploy()
+    cluster.asked, cluster.answer = [], registry_refusal(said)
+    assert (OLD, 1) == cluster.deploy(others="db: {image: 'db:1'}")
+    assert 1 == len(cluster.asked)
+    printed = capsys.readouterr().err
+    assert "docker.io limits requests" in printed
+    assert "meshswarm registry login docker.io" in printed
+    assert "meshswarm registry login docker.io" in pull_failure("app:1", said).message

@@ -7,7 +7,7 @@ a sentence of ours; from others the wrapping is removed.
 import re
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.model.registry import RegistryAnswer, Verdict, registry_of
+from meshswarm.model.registry import RegistryAnswer, Verdict, is_rate_limit, registry_of
 from meshswarm.model.task import Reason
 
 _WRAPPING = re.compile(
@@ -118,6 +118,8 @@ def is_denial(message: str) -> bool:
 def registry_refusal(message: str) -> RegistryAnswer:
     """Return the meaning of the engine's message about a failed request to a registry."""
     message = " ".join(message.split())[:500]
+    if is_rate_limit(message):
+        return RegistryAnswer(Verdict.NO_ANSWER, message)
     cause = found[2] if (found := _REGISTRY.search(message)) else message
     if is_denial(message):
         return RegistryAnswer(Verdict.DENIED, cause)
@@ -163,13 +165,15 @@ def pull_failure(
     """
     failure = failure_of(message, Reason.PULL_FAILED)
     why = failure.message
-    if unreached := _REGISTRY.search(message):
+    if is_rate_limit(message):
+        why = "the registry's limit of requests is used up"
+    elif unreached := _REGISTRY.search(message):
         verb = "refuses access" if is_denial(message) else "does not answer"
         why = f"the registry {unreached[1]} {verb} ({unreached[2]})"
     place = "" if is_here else "is not on this node and "
     what = f"image {image} {place}cannot be pulled: {why}"
     what += f" ({problem})" if problem else ""
-    if is_denial(message):
+    if is_denial(message) or is_rate_limit(message):
         host = registry_of(image.partition(" ")[0])
         what += f"; to store or renew a login: `meshswarm registry login {host}`"
     return RuntimeFailure(failure.reason, what)
