@@ -5,7 +5,7 @@ Copy it to every manager. There, `hcloud` must be logged in for the user of the 
 options of `hcloud server create` as arguments:
 
     meshswarm node autoscale burst --max 5 --cpus 4 --memory 7G --provider \
-        '/opt/provider-hcloud.py --type cx32 --image SNAPSHOT_ID --network cluster'
+        '/opt/provider-hcloud.py --type cx33 --image SNAPSHOT_ID --network cluster'
 
 The image needs cloud-init, an engine and `meshswarm`, and must not have joined a cluster.
 """
