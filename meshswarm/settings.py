@@ -195,7 +195,7 @@ class AgentSection:
     forbid: tuple[str, ...] = field(default=(), validator=_are_powers)
     """The powers over the host that no container gets on this node, by their names in Compose."""
     docker_host: str = ""
-    """The address of the engine, as in $DOCKER_HOST. Empty means the usual socket."""
+    """The address of the engine, as in $DOCKER_HOST. Empty means the usual or rootless one."""
     max_parallel_starts: int = field(default=8, validator=and_(ge(1), le(64)))
     log_bytes_max: int = field(default=10 << 20, validator=ge(64 << 10))
     """The size that is kept of each output stream of a plain process."""

@@ -15,6 +15,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.probe import CommandCheck, HttpCheck, Probe, Probes
+from meshswarm.model.resources import Resources
 from meshswarm.model.service import HealthCheck
 from meshswarm.model.task import Health, Reason, TaskState
 from tests.agent.assignments import assignment, upsert
@@ -104,6 +105,16 @@ async def test_a_limit_that_the_engine_discards_is_said_of_the_running_task(
     async with Node(engine, tmp_path).running(wanted(status=status)) as node:
         await node.until(lambda: node.runtime.board.look(T1))
         assert warning == node.supervisor.records[T1].status.message, "also after a restart"
+
+
+async def test_a_limit_on_an_engine_without_cgroups_is_a_warning(
+    engine: FakeEngine, tmp_path: Path
+) -> None:
+    engine.info["CgroupDriver"] = "none"
+    limited = docker_task(limits=Resources(memory_bytes=1 << 30))
+    async with Node(engine, tmp_path).running(wanted(runs=limited)) as node:
+        assert "its limits have no effect" in (await node.says(TaskState.RUNNING)).message
+    assert () == limits.without_effect(docker_task(), Traits(has_cgroups=False))
 
 
 async def test_a_probe_that_a_rootless_engine_cannot_serve_is_refused(

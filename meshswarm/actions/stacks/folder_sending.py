@@ -28,7 +28,7 @@ from meshswarm.actions.stacks.folder_volumes import (
     whereabouts,
 )
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET
+from meshswarm.agent.runtimes.docker.engine.address import default_address
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
@@ -152,7 +152,7 @@ def _written_paths() -> Iterator[tuple[str, Path]]:
 
     An engine on another host has other folders, and one that this user may not ask tells nothing.
     """
-    host = os.environ.get("DOCKER_HOST") or USUAL_SOCKET
+    host = default_address()
     if not host.startswith("unix://") or not os.access(host.removeprefix("unix://"), os.W_OK):
         return
     from meshswarm.agent.runtimes.docker.engine.calls import Engine  # loads Docker's library

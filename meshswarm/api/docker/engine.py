@@ -15,7 +15,7 @@ import h11
 from attrs import frozen
 from starlette.requests import HTTPConnection
 
-from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET
+from meshswarm.agent.runtimes.docker.engine.address import default_address
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.endpoint import version_numbers
 from meshswarm.api.exchange import backend_of
@@ -85,7 +85,7 @@ class Engine:
     """The engine on which this node runs its tasks."""
 
     def __init__(self, agent: AgentSection, environment: Mapping[str, str]) -> None:
-        self.address = agent.docker_host or environment.get("DOCKER_HOST") or USUAL_SOCKET
+        self.address = agent.docker_host or default_address(environment)
         self._environment = {} if agent.docker_host else environment
         self._is_used = RuntimeKind.DOCKER in agent.runtimes
         self._version: Json = {}

@@ -1,16 +1,17 @@
 """Check whether a container engine runs on this host, without loading its large library."""
 
-import os
 import socket
 from urllib.parse import urlsplit
 
-USUAL = "unix:///var/run/docker.sock"
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address
+
+USUAL = USUAL_SOCKET
 PATIENCE_S = 1.0
 
 
 def answers() -> bool:
     """Return whether the engine at $DOCKER_HOST, or else at the usual address, answers a ping."""
-    url = urlsplit(os.environ.get("DOCKER_HOST") or USUAL)
+    url = urlsplit(default_address())
     try:
         with _dialed(url.scheme, url.path, url.hostname, url.port) as connection:
             connection.sendall(b"GET /_ping HTTP/1.0\r\n\r\n")

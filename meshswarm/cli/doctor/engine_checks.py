@@ -12,6 +12,8 @@ from meshswarm.cli.doctor.host_facts import (
     NoAnswer,
 )
 
+ROOTLESS = "unix:///run/user/"
+
 OLDEST_ENGINE = (20, 10)
 """Older engines do not create containers for a platform."""
 
@@ -52,6 +54,9 @@ def check_engine(facts: HostFacts) -> Iterator[Finding]:
 def _unusable(engine: EngineFacts, tools: HostTools) -> Finding:
     start = service(tools, "enable --now", "docker")
     match engine.problem:
+        case EngineProblem.NO_SOCKET | EngineProblem.NOBODY_LISTENS if ROOTLESS in engine.address:
+            what = "the rootless container engine does not run"
+            hint = "systemctl --user enable --now docker"
         case EngineProblem.NO_SOCKET if not engine.is_installed:
             package = PACKAGES.get(tools.installer)
             hint = f"{tools.installer} {package}" if package else "install Docker"

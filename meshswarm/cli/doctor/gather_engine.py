@@ -6,11 +6,12 @@ import shutil
 import socket
 from collections.abc import Mapping
 
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.cli.doctor.host_facts import EngineFacts, EngineProblem
 
 UNIX = "unix://"
-USUAL = f"{UNIX}/var/run/docker.sock"
+USUAL = USUAL_SOCKET
 
 POOL_SIZE = 1
 
@@ -23,12 +24,11 @@ PROBLEMS = {
 
 
 def engine_facts(docker_host: str, environment: Mapping[str, str]) -> EngineFacts:
-    """Return the facts about the engine at `docker_host`, or else at $DOCKER_HOST or the usual
-    socket.
+    """Return the facts about the engine at `docker_host`, or else at the default address.
 
     An engine that hangs delays the answer.
     """
-    address = docker_host or environment.get("DOCKER_HOST") or USUAL
+    address = docker_host or default_address(environment)
     is_installed = shutil.which("dockerd") is not None or shutil.which("docker") is not None
     if address.startswith(UNIX) and (error := _unreachable(address.removeprefix(UNIX))):
         return EngineFacts(

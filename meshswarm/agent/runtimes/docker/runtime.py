@@ -281,7 +281,7 @@ class DockerRuntime:
         if made is not None:
             traits = await self._change(self._engine.traits)
             unknown = container_options.unknown_to(traits.api_version, assignment.spec.options)
-            warnings = (*made.warnings, *unknown)
+            warnings = (*made.warnings, *unknown, *limits.without_effect(assignment.spec, traits))
             for warning in warnings:
                 log.warning("task=%s engine says: %s", task.name, warning)
             return descriptions.created(assignment, made.id, warnings)

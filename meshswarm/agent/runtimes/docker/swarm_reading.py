@@ -1,12 +1,12 @@
 """Read what a Docker swarm runs, for `meshswarm import swarm`. Nothing is changed."""
 
-import os
 from typing import Any
 
 from attrs import frozen
 from docker import errors
 
-from meshswarm.agent.runtimes.docker.engine.clients import USUAL_SOCKET, clients_of
+from meshswarm.agent.runtimes.docker.engine.address import default_address
+from meshswarm.agent.runtimes.docker.engine.clients import clients_of
 from meshswarm.agent.runtimes.docker.engine.connection import cause_of
 from meshswarm.errors import Unavailable
 
@@ -47,7 +47,7 @@ def read_swarm(host: str) -> SwarmObjects:
             clients.close()
     except (errors.DockerException, OSError) as error:
         cause = error.explanation if isinstance(error, errors.APIError) else cause_of(error)
-        where = host or os.environ.get("DOCKER_HOST") or USUAL_SOCKET
+        where = host or default_address()
         raise Unavailable(
             f"cannot read a swarm at {where}: {cause}",
             hint="run this on a manager of the swarm, or name one with --host",

@@ -13,7 +13,8 @@ from docker import errors
 from docker.utils import parse_repository_tag
 from docker.utils.config import load_general_config
 
-from meshswarm.agent.runtimes.docker.engine.clients import USUAL_SOCKET, clients_of
+from meshswarm.agent.runtimes.docker.engine.address import default_address
+from meshswarm.agent.runtimes.docker.engine.clients import clients_of
 from meshswarm.agent.runtimes.docker.engine.connection import cause_of
 from meshswarm.errors import Invalid, MeshswarmError
 
@@ -53,7 +54,7 @@ class ClientEngine:
 
     def __init__(self) -> None:
         use_docker_context()
-        self._host = os.environ.get("DOCKER_HOST") or USUAL_SOCKET
+        self._host = default_address()
         with self._translated():
             self._clients = clients_of("", 2, ENGINE_S, ENGINE_S)
             self.api: Any = self._clients.questions

@@ -37,6 +37,17 @@ def check(spec: TaskSpec, traits: Traits) -> None:
     _check_probes(spec, traits)
 
 
+def without_effect(spec: TaskSpec, traits: Traits) -> tuple[str, ...]:
+    """Return a warning if the task has limits that the engine accepts and does not enforce."""
+    limits = spec.limits
+    if traits.has_cgroups or not (limits.memory_bytes or limits.nano_cpus or limits.pids):
+        return ()
+    return (
+        "its limits have no effect, since the engine of this node has no cgroups; "
+        "rootless Docker needs cgroup v2 and systemd for them",
+    )
+
+
 def _require(traits: Traits, since: tuple[str, str], what: str) -> None:
     api_version, engine = since
     if version_lt(traits.api_version, api_version):

@@ -12,6 +12,7 @@ from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file, load_general_config
 
 from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET as USUAL_SOCKET
+from meshswarm.agent.runtimes.docker.engine.address import default_address
 
 START_INTERVAL_SINCE = "1.44"
 """The first version of the engine's API whose health checks have a start interval (engine 25)."""
@@ -35,10 +36,18 @@ class Traits:
     """Whether containers only see files of the host that have their label."""
     is_rootless: bool = False
     """Whether this host reaches containers only at their published ports."""
+    has_cgroups: bool = True
+    """Whether limits have an effect. An engine without cgroups accepts them without a warning."""
+    has_containerd_store: bool = False
     knows_start_interval: bool = True
     api_version: str = "1.44"
     warnings: tuple[str, ...] = ()
     """The warnings that the engine reports of itself, as `docker info` prints them."""
+
+
+def has_containerd_store(info: Mapping[str, Any]) -> bool:
+    """Return whether the engine with this answer to `GET /info` keeps its images in containerd."""
+    return "io.containerd.snapshotter" in str(info.get("DriverStatus"))
 
 
 def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
@@ -48,6 +57,8 @@ def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
         log_driver=str(info["LoggingDriver"]),
         has_selinux="name=selinux" in options,
         is_rootless="name=rootless" in options,
+        has_cgroups=info.get("CgroupDriver") != "none",
+        has_containerd_store=has_containerd_store(info),
         api_version=api_version,
         knows_start_interval=not version_lt(api_version, START_INTERVAL_SINCE),
         warnings=tuple(str(text) for text in info.get("Warnings") or ()),
@@ -70,7 +81,7 @@ class Clients:
 
 def clients_of(host: str, pool_size: int, question_s: float, change_s: float) -> Clients:
     """Return clients for the engine at `host`; if empty, at DOCKER_HOST or the usual socket."""
-    where: Mapping[str, Any] = {"base_url": host or USUAL_SOCKET}
+    where: Mapping[str, Any] = {"base_url": host or default_address()}
     if not host and os.environ.get("DOCKER_HOST"):
         where = kwargs_from_env()
     _check_configuration()
