@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +15,17 @@ from meshswarm.formats.wording import size
 
 RECOVERY = 1.25
 """A low disk recovers with this multiple of its threshold, so that it does not flap."""
+
+LARGE_FILES = "/var/tmp"
+"""The folder for large temporary files. Many systems keep `/tmp` in memory."""
+
+SCRATCH_HINT = "free disk space there, or name another folder in TMPDIR"
+
+
+def scratch_folder() -> str:
+    """Return the folder in which a client keeps an image or a build's context for a while."""
+    is_usable = not os.environ.get("TMPDIR") and os.access(LARGE_FILES, os.W_OK)
+    return LARGE_FILES if is_usable else tempfile.gettempdir()
 
 
 class DiskLow(Conflict):
@@ -52,6 +64,8 @@ class DiskSpace:
     ) -> None:
         self.engine_root: Path | None = None
         """Where the engine keeps its data; None while unknown, or if it runs on another host."""
+        self.image_root: Path | None = None
+        """Where the engine keeps its images, if that is not below `engine_root`."""
         self.outdated = asyncio.Event()
         """Set when the node's description may no longer be right about the disks."""
         self._settings, self._name, self._data_dir = settings, node_name, data_dir
@@ -69,10 +83,12 @@ class DiskSpace:
 
     async def look(self) -> tuple[Disk | None, Disk | None]:
         """Measure the disks of the engine and of the data directory, and update `low`."""
-        root = self.engine_root
-        disks = await self._calls.run(
-            lambda: (self._measure(root) if root else None, self._measure(self._data_dir))
-        )
+        engine, _, data = await self._look()
+        return engine, data
+
+    async def _look(self) -> list[Disk | None]:
+        paths = (self.engine_root, self.image_root, self._data_dir)
+        disks = await self._calls.run(lambda: [one and self._measure(one) for one in paths])
         low: dict[int, str] = {}
         for disk in filter(None, disks):
             least = self._threshold(disk)
@@ -81,20 +97,26 @@ class DiskSpace:
         self._low = low
         return disks
 
-    async def require(self, what: str, *, engine_bytes: int = 0, data_bytes: int = 0) -> None:
+    async def require(
+        self, what: str, *, engine_bytes: int = 0, image_bytes: int = 0, data_bytes: int = 0
+    ) -> None:
         """Raise `DiskLow` if a disk is low, or would be after these bytes are written.
 
-        `what` names the data, as in "image shop-web". Both sizes add up if the engine and the data
-        directory share a disk. Nothing is reserved, so writers must still expect a full disk.
+        `what` names the data, as in "image shop-web". The sizes for volumes, images and the data
+        directory add up on a shared disk. Nothing is reserved, so writers must expect a full disk.
         """
-        disks = await self.look()
+        engine, images, data = await self._look()
         refusal = f"{self._name} has too little disk space for {what}"
         hint = f"meshswarm prune --node {self._name}"
         if self.low:
             self.outdated.set()
             raise DiskLow(f"{refusal}: {self.low}", hint=hint)
         needed: dict[int, int] = {}
-        for disk, count in zip(disks, (engine_bytes, data_bytes), strict=True):
+        for disk, count in (
+            (engine, engine_bytes),
+            (images or engine, image_bytes),
+            (data, data_bytes),
+        ):
             if disk is None:
                 continue
             total = needed[disk.device] = needed.get(disk.device, 0) + count

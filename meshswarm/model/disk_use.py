@@ -63,7 +63,7 @@ class Item:
         """Return the item's name for people."""
         if self.names:
             return self.names[0]
-        return _id_key(self.id) if self.kind is ItemKind.IMAGE else self.id
+        return id_key(self.id) if self.kind is ItemKind.IMAGE else self.id
 
     @property
     def is_cluster_image(self) -> bool:
@@ -74,7 +74,7 @@ class Item:
     @property
     def image_keys(self) -> set[str]:
         """Return all keys by which `images_of` can mean this image."""
-        return {_id_key(self.id), *map(_key, self.names)}
+        return {id_key(self.id), *map(_key, self.names)}
 
 
 @frozen
@@ -112,9 +112,10 @@ def images_of(spec: TaskSpec) -> set[str]:
 def _key(name: str) -> str:
     if ("@" in name or name.startswith(OWN_REGISTRY)) and (hashes := _HASH.findall(name)):
         return f"sha256:{hashes[-1]}"
-    return _id_key(name) or familiar(name)
+    return id_key(name) or familiar(name)
 
 
-def _id_key(name: str) -> str:
+def id_key(name: str) -> str:
+    """Return the key of an image's id; empty if the name is not an id."""
     found = _IMAGE_ID.fullmatch(name)
     return found[1] if found else ""

@@ -11,7 +11,6 @@ import pytest
 
 from meshswarm.actions.builds import buildx
 from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.builds.dockerfile import images_in, renamed
 from meshswarm.actions.builds.dockerignore import Ignored
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.stacks.project import load_stack
@@ -19,6 +18,7 @@ from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.client_engine import context_variables
+from meshswarm.features.builds.agent.dockerfile import images_in, renamed
 from meshswarm.features.builds.agent.logins import logins_for
 from tests.support.build_projects import write
 

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from meshswarm.actions.builds import builders, deploying, sources
-from meshswarm.actions.builds.dockerfile import copied_by
 from meshswarm.actions.images import engine_check, push
 from meshswarm.actions.stacks import prefetch
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.cli.main import main
+from meshswarm.features.builds.agent.dockerfile import copied_by
 from meshswarm.formats import codec
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Blob, Manifest

@@ -1,11 +1,15 @@
 """When a disk counts as low, and whether more data fits."""
 
+import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from meshswarm.agent import disk_space
 from meshswarm.agent.disk_space import Disk, DiskLow, DiskSpace
 from meshswarm.agent.settings import AgentSettings
+from meshswarm.features.images.agent.saved_archive import SavedImage
 
 GIB = 1 << 30
 
@@ -47,3 +51,33 @@ async def test_sizes_on_one_disk_add_up() -> None:
     await space.require("app", engine_bytes=2 * GIB)
     with pytest.raises(DiskLow, match=r"n1 has too little disk space for app: it needs 4\.0 GiB"):
         await space.require("app", engine_bytes=2 * GIB, data_bytes=2 * GIB)
+
+
+async def test_images_count_on_the_disk_of_containerd_and_volumes_do_not() -> None:
+    free = {"engine": 50, "images": 5, "data": 50}
+
+    def measure(path: Path) -> Disk:
+        device, left = list(free).index(path.name), free[path.name] * GIB
+        return Disk(path=path, device=device, free_bytes=left, total_bytes=100 * GIB)
+
+    space = DiskSpace(AgentSettings(), "n1", Path("/data"), measure)
+    space.engine_root, space.image_root = Path("/engine"), Path("/images")
+    await space.require("a volume", engine_bytes=4 * GIB)
+    with pytest.raises(DiskLow, match="at /images"):
+        await space.require("an image", image_bytes=4 * GIB)
+    free["images"] = 1
+    await space.look()
+    assert "free space at /images fell below 2.0 GiB" == space.low
+
+
+def test_a_client_keeps_images_on_a_disk_unless_tmpdir_names_a_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_space, "LARGE_FILES", str(tmp_path))
+    monkeypatch.setenv("TMPDIR", usual := tempfile.gettempdir())
+    assert usual == disk_space.scratch_folder()
+    monkeypatch.delenv("TMPDIR")
+    with closing(SavedImage()) as saved:
+        assert tmp_path == Path(f"/proc/self/fd/{saved._file.fileno()}").readlink().parent
+    monkeypatch.setattr(disk_space, "LARGE_FILES", str(tmp_path / "missing"))
+    assert usual == disk_space.scratch_folder()

@@ -18,6 +18,7 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.disk_use import REMOVE_METHOD, Holder, Item, ItemKind, RemoveRequest
+from meshswarm.model.image import Image, ImageName
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
@@ -31,11 +32,13 @@ from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.lookups.disks import Needs
 from meshswarm.store.lookups.volume_backups import node_with
 from meshswarm.store.lookups.volumes import RESTORED
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 from tests.control.scheduling.test_low_disks import two_nodes
 from tests.support.fake_cluster import then, with_task
+from tests.support.images import manifest_of
 
 N1, N2 = NodeId("idn1"), NodeId("idn2")
 ADMIN = Access()
@@ -224,3 +227,12 @@ def test_unnamed_volumes_that_went_with_their_service_are_missing() -> None:
     view, kept = then(view, hold), evolve(volume("unnamed"), slot="s.1")
     for stored, use in (({}, "unused"), ({N1: [kept]}, "unused"), ({N1: []}, "missing")):
         assert [use] == [row["use"] for row in Copies(view, stored).listing().rows]
+
+
+def test_the_original_of_a_deployed_image_stays_though_it_has_another_id() -> None:
+    original = image("db:1")
+    names = (ImageName(name="db:1", source_id=original.id),)
+    pushed = Image(digest=DIGEST, manifest=manifest_of(b"1"), names=names)
+    assert not Needs(cluster()).of(N1, original)
+    assert Needs(evolve(cluster(), images=Map({DIGEST: pushed}))).of(N1, original)
+    assert Table.IMAGES in pruning.TABLES

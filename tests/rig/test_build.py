@@ -150,3 +150,21 @@ def test_a_node_pulls_a_private_base_with_the_clients_login(hosts, tmp_path, mon
         assert "from the registry" in deploy(hosts, tmp_path, "--build-on=c", code=1)
     finally:
         registry.stop()
+
+
+def test_a_present_base_is_used_unless_the_build_pulls(hosts, tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_HOST", hosts.engines["b"].url)
+    dockerfile = f'FROM {HOST}/app:1\nRUN ["/busybox", "cat", "/version", "/missing"]'
+    write(tmp_path, {"compose.yml": "services: {a: {build: .}}", "Dockerfile": dockerfile})
+    registry = Registry(hosts.rig, is_public=True)
+    try:
+        registry.start("b")
+        registry.publish("the present base")
+        hosts.engines["b"].docker("pull", f"{HOST}/app:1")
+        registry.publish("the moved tag")
+        for option in ("--build", "--build-on=b"):
+            assert "the present base" in deploy(hosts, tmp_path, option, code=1)
+        write(tmp_path, {"compose.yml": "services: {a: {build: {context: ., pull: true}}}"})
+        assert "the moved tag" in deploy(hosts, tmp_path, "--build", code=1)
+    finally:
+        registry.stop()

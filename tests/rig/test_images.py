@@ -129,6 +129,16 @@ def test_a_base_that_came_by_hand_is_not_sent_and_outlives_image_rm(user):
     assert user.having("base:1") == "abc"
 
 
+def test_an_image_outlives_an_older_one_with_the_same_layers(user):
+    layers, engine = [layer(9), *app("same")], user.hosts.engines["c"]
+    put(engine.url, "older:1", layers)
+    put(user.engine.url, "newer:1", layers, author="only the configuration differs")
+    user.run("image push newer:1 --node c")
+    engine.docker("rmi", "older:1")
+    run = ("run", "--rm", "--network=none", "newer:1")
+    assert "same" == engine.docker(*run, "/busybox", "cat", "/version")
+
+
 def test_tasks_run_their_digest_wherever_the_name_goes(user):
     quick = {"monitor": "1ms"}
     placement = {"constraints": ["node.hostname == c"]}
@@ -158,6 +168,7 @@ def test_tasks_run_their_digest_wherever_the_name_goes(user):
     assert version_after(f"deploy {file}") == "two"
     assert "kept for t_web" in user.run("image rm --force app:1")
     assert version_after("service rollback t_web") == "one"
+    assert "/app:sha256-" in engine.docker("ps", "--format", "{{.Image}}")
     assert re.search(r"app:1 +sha256:\w+ +earlier .* t_web", user.run("image ls"))
 
 

@@ -34,10 +34,11 @@ def tar_of(files: Mapping[str, bytes | str]) -> bytes:
     return written.getvalue()
 
 
-def config_of(layers: Sequence[bytes], built_for: str = PLATFORM) -> bytes:
+def config_of(layers: Sequence[bytes], built_for: str = PLATFORM, author: str = "") -> bytes:
     system, architecture = built_for.split("/")
     rootfs = {"type": "layers", "diff_ids": [blob_of(layer).digest for layer in layers]}
     config = {"os": system, "architecture": architecture, "rootfs": rootfs, "config": {}}
+    config |= {"author": author} if author else {}
     return json.dumps(config | {"created": "2026-01-01T00:00:00Z"}).encode()
 
 
@@ -46,9 +47,11 @@ def manifest_of(*layers: bytes, built_for: str = PLATFORM) -> Manifest:
     return Manifest(config=config, layers=tuple(map(blob_of, layers)), platform=built_for)
 
 
-def saved(name: str, layers: Sequence[bytes], style: str = "oci", *, dropped: int = 0) -> bytes:
+def saved(
+    name: str, layers: Sequence[bytes], style: str = "oci", *, dropped: int = 0, author: str = ""
+) -> bytes:
     """Return what `docker save` writes: `legacy` before engine 25, `oci`, or `gzip` layers."""
-    files: dict[str, bytes | str] = {"config.json": config_of(layers)}
+    files: dict[str, bytes | str] = {"config.json": config_of(layers, author=author)}
     paths = []
     for at, layer in enumerate(layers):
         data = gzip.compress(layer) if style == "gzip" else layer
@@ -60,7 +63,9 @@ def saved(name: str, layers: Sequence[bytes], style: str = "oci", *, dropped: in
     return tar_of(files | {"manifest.json": json.dumps([entry]).encode()})
 
 
-def put(engine_url: str, name: str, layers: Sequence[bytes]) -> None:
+def put(engine_url: str, name: str, layers: Sequence[bytes], author: str = "") -> None:
     """Give an engine an image of these layers."""
     command = ["docker", "-H", engine_url, "load"]
-    subprocess.run(command, input=saved(name, layers), check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        command, input=saved(name, layers, author=author), check=True, stdout=subprocess.DEVNULL
+    )

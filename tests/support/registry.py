@@ -29,9 +29,9 @@ _TYPE = "application/vnd.docker."
 
 
 class Registry:
-    def __init__(self, rig: Rig) -> None:
+    def __init__(self, rig: Rig, *, is_public: bool = False) -> None:
         self._rig = rig
-        self._folder = rig.scratch / "registry"
+        self._folder = rig.scratch / ("public-registry" if is_public else "registry")
         self._folder.mkdir()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.set_password(PASSWORDS[0])
@@ -41,6 +41,8 @@ class Registry:
             "http": {"addr": HOST},
             "auth": {"htpasswd": {"realm": "tests", "path": str(self._folder / "users")}},
         }
+        if is_public:
+            del settings["auth"]
         (self._folder / "config.yml").write_text(json.dumps(settings))
 
     def set_password(self, password: str) -> None:

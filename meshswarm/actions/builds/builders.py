@@ -9,13 +9,14 @@ from attrs import evolve
 
 from meshswarm.actions.builds import buildx, on_node
 from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.builds.dockerfile import renamed
 from meshswarm.actions.events import Tell, ignore
 from meshswarm.actions.images.push import push_from_node, push_image
+from meshswarm.agent.disk_space import scratch_folder
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.features.builds.agent.client_engine import ClientEngine
+from meshswarm.features.builds.agent.dockerfile import renamed
 from meshswarm.features.builds.agent.engine_build import EngineBuild
 from meshswarm.features.builds.agent.logins import logins_for
 from meshswarm.formats.wording import size
@@ -42,7 +43,7 @@ class OnClient:
         if build.needs_buildx:
             await buildx.run(build, show)
             return self._engine.id_of(build.image)
-        with tempfile.TemporaryFile() as context:
+        with tempfile.TemporaryFile(dir=scratch_folder()) as context:
             recipe = await _packed(build, dockerfile_of(build), context, None, show)
             work = EngineBuild(self._engine.api, recipe, context, {})
             async with aclosing(work.run()) as output:
@@ -87,7 +88,7 @@ class OnNode:
     async def build(self, build: Build, show: Show) -> str:
         """Build an image, and return its id in the engine."""
         dockerfile = renamed(dockerfile_of(build), build.recipe.args, self._built)
-        with tempfile.TemporaryFile() as context:
+        with tempfile.TemporaryFile(dir=scratch_folder()) as context:
             recipe = await _packed(build, dockerfile, context, MAX_CONTEXT_BYTES, show)
             logins = logins_for((*recipe.bases, *recipe.cache_from), show)
             request = BuildRequest(

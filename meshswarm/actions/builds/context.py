@@ -1,5 +1,6 @@
 """Read a build's Dockerfile, and pack its context as a tar archive."""
 
+import errno
 import io
 import os
 import tarfile
@@ -7,11 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO
 
-from meshswarm.actions.builds.dockerfile import copied_by
 from meshswarm.actions.builds.dockerignore import Ignored
 from meshswarm.actions.stacks.project import read
+from meshswarm.agent.disk_space import SCRATCH_HINT, scratch_folder
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid
+from meshswarm.features.builds.agent.dockerfile import copied_by
 
 ADDED_DOCKERFILE = ".meshswarm.Dockerfile"
 """The name in the archive of a Dockerfile that is not among the files of the context."""
@@ -63,10 +65,10 @@ def pack(build: Build, text: str, into: IO[bytes], most_bytes: int | None = None
                 archive.addfile(entry, io.BytesIO(data))
         into.flush()
     except OSError as error:
-        raise Invalid(
-            f"the context cannot be packed: {error}",
-            hint=f"list what the build does not need in {root}/.dockerignore",
-        ) from error
+        hint = f"list what the build does not need in {root}/.dockerignore"
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            hint += f"; its copy is in {scratch_folder()}: {SCRATCH_HINT}"
+        raise Invalid(f"the context cannot be packed: {error}", hint=hint) from error
     return name
 
 

@@ -4,9 +4,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.actions.builds.dockerfile import images_in
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid
+from meshswarm.features.builds.agent.dockerfile import images_in
 from meshswarm.model.image import familiar
 
 _SERVICE = "service:"

@@ -13,7 +13,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.disk_use import Item, ItemKind, images_of
+from meshswarm.model.disk_use import Item, ItemKind, id_key, images_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
@@ -28,6 +28,7 @@ TABLES = (
     Table.STACK_REVISIONS,
     Table.TASKS,
     Table.JOBS,
+    Table.IMAGES,
     Table.HELD_VOLUMES,
     Table.VOLUME_TRANSFERS,
 )
@@ -142,6 +143,10 @@ class Needs:
         for revision in self._view.stack_revisions.values():
             for key in {key for task in revision.tasks for key in images_of(task)} - of_services:
                 found[key].add(_rollback(f"stack {revision.spec.name}"))
+        # In a containerd store, the original of a pushed image is an image of its own.
+        for image in self._view.images.values():
+            for original in {one.source_id for one in image.names if one.source_id}:
+                found[id_key(original)] |= found.get(image.digest, set())
         return found
 
     @cached_property

@@ -16,9 +16,10 @@ from docker.utils import parse_repository_tag
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine import streams
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
-from meshswarm.agent.runtimes.docker.engine.clients import Clients, clients_of
+from meshswarm.agent.runtimes.docker.engine.clients import Clients, clients_of, has_containerd_store
 from meshswarm.agent.runtimes.docker.engine.connection import cause_of
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.builds.agent.local_bases import use_local_bases
 from meshswarm.features.builds.agent.logins import Logins, all_logins, logins_for, registry_of
 from meshswarm.features.builds.agent.output import BuildOutput
 from meshswarm.features.builds.agent.parameters import classic_may_help, parameters_of, why_classic
@@ -77,6 +78,8 @@ class EngineBuild:
             why = "DOCKER_BUILDKIT is 0"
         output = BuildOutput()
         if not why:
+            if not recipe.remote and has_containerd_store(self._api.info()):
+                use_local_bases(self._api, recipe, self._context)
             yield from self._build(output, is_classic=False)
             why = output.error if classic_may_help(recipe, output.error) else ""
         if why:

@@ -77,7 +77,7 @@ class BuildServer:
         upload = self._uploads[token] = _Upload(asked.context_bytes)
         try:
             size = upload.size  # the engine stores the archive, and its files
-            await self._space.require("a build", engine_bytes=2 * size, data_bytes=size)
+            await self._space.require("a build", image_bytes=2 * size, data_bytes=size)
             upload.file = await self._disk.run(self._new_file)
             yield Chunk({"upload": token})
             await _received(upload)

@@ -1,6 +1,7 @@
 """List, measure and remove what an engine stores. The calls block, so they belong in threads."""
 
 import time
+import tomllib
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
@@ -13,6 +14,7 @@ from docker.utils import version_lt
 from meshswarm.agent.runtimes.docker.containers import pre_start
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX, VOLUME_LABEL
 from meshswarm.agent.runtimes.docker.engine.calls import Json
+from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
@@ -38,6 +40,10 @@ USAGE_API = "1.47"
 MAX_HOLDERS = 50
 """How many containers of an item are listed. Those that keep it for certain come first."""
 
+CONTAINERD_SETTINGS = Path("/etc/containerd/config.toml")
+CONTAINERD_ROOT, CONTAINERD_SOCKET = "/var/lib/containerd", "/run/containerd/containerd.sock"
+"""The folder and the address of the host's containerd, unless its settings name others."""
+
 
 class EngineStorage(EngineConnection):
     """The storage of one engine. `labels` mark the containers and volumes of this node."""
@@ -55,6 +61,12 @@ class EngineStorage(EngineConnection):
             is_here = isinstance(client.get_adapter(client.base_url), UnixHTTPAdapter)
             root = client.info().get("DockerRootDir")
             return Path(root) if root and is_here else None
+
+    def image_root(self) -> Path | None:
+        """Return the folder of the host's containerd, if the engine keeps its images there."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            info = client.info()
+        return containerd_root(info) if self.root() else None
 
     def measure(self) -> None:
         """Update `sizes`, unless they are recent. The engine visits every file for this."""
@@ -90,7 +102,7 @@ class EngineStorage(EngineConnection):
             for image_id in [only] if only else dict.fromkeys(client.images(quiet=True)):
                 with suppress(errors.NotFound):
                     found.append(client.inspect_image(image_id))  # type: ignore[no-untyped-call]
-            has_containerd = "io.containerd.snapshotter" in str(client.info().get("DriverStatus"))
+        has_containerd = self.traits().has_containerd_store
         return [
             Item(
                 kind=ItemKind.IMAGE,
@@ -166,6 +178,24 @@ class EngineStorage(EngineConnection):
         if labels.get(pre_start.NODE_LABEL) == self._labels[f"{PREFIX}node"]:
             return labels.get(pre_start.TASK_LABEL, "")
         return labels.get(f"{PREFIX}task", "") if self._is_own(container) else ""
+
+
+def containerd_root(info: Json) -> Path | None:
+    """Return the folder of the host's containerd, if the engine with this `GET /info` uses it.
+
+    A containerd that the engine has started itself, as a rootless one does, has another address and
+    stores below the engine's own folder. Engines before API 1.46 do not tell the address.
+    """
+    if not has_containerd_store(info) or "name=rootless" in (info.get("SecurityOptions") or ()):
+        return None
+    try:
+        settings = tomllib.loads(CONTAINERD_SETTINGS.read_text())
+    except (OSError, ValueError):  # containerd needs no such file
+        settings = {}
+    own = settings.get("grpc", {}).get("address") or CONTAINERD_SOCKET
+    used = (info.get("Containerd") or {}).get("Address") or own
+    is_used = Path(used).resolve() == Path(own).resolve()
+    return Path(settings.get("root") or CONTAINERD_ROOT) if is_used else None
 
 
 def _names(image: Json) -> tuple[str, ...]:

@@ -88,6 +88,7 @@ class DiskWatch:
             async with asyncio.timeout(LOOK_S):
                 if storage is not None and not self._knows_root:
                     space.engine_root = await self._calls.run(storage.root)
+                    space.image_root = await self._calls.run(storage.image_root)
                     self._knows_root = True
                 await space.look()
                 if storage is not None and space.low:

@@ -68,10 +68,16 @@ class EngineStore:
         return ""
 
     async def present_layers(self, manifest: Manifest) -> int:
-        """Return how many layers the engine has. A layer counts only above the same lower ones."""
+        """Return how many layers a load may leave out. One counts only above the same lower ones.
+
+        A containerd store ties unpacked layers to an image only if it unpacks at least one. Else
+        they go with the older image, and the new one needs its own files to unpack them again.
+        """
         wanted = [layer.digest for layer in manifest.layers]
         images = await self._looks.run(self._engine.layers)
-        return max((_common(wanted, layers) for layers in images.values()), default=0)
+        present = max((_common(wanted, layers) for layers in images.values()), default=0)
+        traits = await self._looks.run(self._engine.traits)
+        return 0 if present == len(wanted) and traits.has_containerd_store else present
 
     # --- into the engine --------------------------------------------------------------------------
 
@@ -120,7 +126,9 @@ class EngineStore:
 
     async def reference(self, digest: str, image_id: str, name: str) -> str:
         """Return `name` if it means this image in the engine, or else a similar name that does."""
-        alias = f"{self._repository}/{repository_of(name).rpartition('/')[2]}:{short(digest)[7:]}"
+        # `docker ps` shows only the tag if that begins like the id, which may be this digest.
+        tag = short(digest).replace(":", "-")
+        alias = f"{self._repository}/{repository_of(name).rpartition('/')[2]}:{tag}"
         for one in (name, alias):
             found = await self.inspect(one)
             if found is not None and found.id == image_id:

@@ -98,7 +98,7 @@ class Transfer:
         blobs = image.manifest.blobs(above=present)
         with self._cache.expecting(blobs):
             # The engine needs room for a copy of the archive, and for the unpacked layers.
-            await self._get(blobs, engine_bytes=2 * sum(blob.size for blob in blobs))
+            await self._get(blobs, image_bytes=2 * sum(blob.size for blob in blobs))
             self._step = "unpacks"
             try:
                 await self._store.load(image, present)
@@ -123,13 +123,13 @@ class Transfer:
                 if problem := await self._store.recover(image.digest, blob):
                     log.info("fetching layer=%s: %s", short(blob.digest), problem)
                     break
-            await self._get(image.manifest.blobs(), engine_bytes=0)
+            await self._get(image.manifest.blobs(), image_bytes=0)
 
-    async def _get(self, blobs: Sequence[Blob], *, engine_bytes: int) -> None:
+    async def _get(self, blobs: Sequence[Blob], *, image_bytes: int) -> None:
         missing = await self._cache.disk.run(self._cache.files.missing_bytes, blobs)
-        if missing or engine_bytes:
+        if missing or image_bytes:
             what = self.download.title
-            await self._space.require(what, engine_bytes=engine_bytes, data_bytes=missing)
+            await self._space.require(what, image_bytes=image_bytes, data_bytes=missing)
         self._step, self._total_bytes = "gets", sum(blob.size for blob in blobs)
         self._earlier_bytes = self._total_bytes - missing - self.download.received_bytes
         for blob in blobs:

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any, cast
 
+from meshswarm.agent.disk_space import SCRATCH_HINT, scratch_folder
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.image_messages import PIECE_BYTES
@@ -29,8 +30,9 @@ class SavedImage:
     """The blobs of an archive, in a file without a name: a killed process leaves nothing behind."""
 
     def __init__(self, folder: Path | None = None) -> None:
-        self._folder = folder or tempfile.gettempdir()
-        self._file = tempfile.TemporaryFile(dir=folder, buffering=0)  # noqa: SIM115 -- see `close`
+        self._folder = folder or scratch_folder()
+        self._hint = "free disk space there" if folder else SCRATCH_HINT
+        self._file = tempfile.TemporaryFile(dir=self._folder, buffering=0)  # noqa: SIM115 -- see `close`
         self._offsets: dict[str, int] = {}
         self._paths: dict[str, Blob] = {}
         self._has_zstd = False
@@ -66,7 +68,7 @@ class SavedImage:
                     piece = piece[self._file.write(piece) :]
             except OSError as error:
                 message = f"cannot unpack the image in {self._folder}: {error.strerror}"
-                raise Conflict(message, hint="free disk space there") from error
+                raise Conflict(message, hint=self._hint) from error
         blob = Blob(f"sha256:{digest.hexdigest()}", self._file.tell() - start)
         self._offsets[blob.digest] = start
         return blob

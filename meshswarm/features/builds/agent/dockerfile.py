@@ -28,6 +28,7 @@ class _Source:
     offset: int
     """Where the instruction begins in the file."""
     may_be_stage: bool = True
+    has_platform: bool = False
 
 
 class _Stages:
@@ -43,7 +44,8 @@ class _Stages:
             elif keyword == "FROM" and (words := rest.split()):
                 base = _expanded(words[0].replace('"', ""), values)
                 # A stage can only begin with an earlier one: `FROM node AS node` names an image.
-                self.sources.append([_Source(base, words[0], offset, base.lower() in self.numbers)])
+                is_stage, has_platform = base.lower() in self.numbers, "--platform" in flags
+                self.sources.append([_Source(base, words[0], offset, is_stage, has_platform)])
                 for name in (str(len(self.sources) - 1), *words[2:3]):
                     self.numbers[name.lower()] = len(self.sources) - 1
             elif keyword in ("COPY", "RUN") and self.sources:
@@ -68,6 +70,14 @@ def images_in(text: str, args: Mapping[str, str], target: str = "") -> tuple[str
             elif stage not in needed:
                 needed.append(stage)
     return tuple(one for one in dict.fromkeys(found) if _IMAGE.fullmatch(one) and one != "scratch")
+
+
+def plain_images(text: str, args: Mapping[str, str]) -> set[str]:
+    """Return the `familiar` names of the images that no `FROM` uses with a platform of its own."""
+    stages = _Stages(text, args)
+    used = [one for stage in stages.sources for one in stage if stages.number_of(one) is None]
+    named = {familiar(one.name) for one in used if _IMAGE.fullmatch(one.name)}
+    return named - {familiar(one.name) for one in used if one.has_platform}
 
 
 def copied_by(text: str) -> list[str]:
