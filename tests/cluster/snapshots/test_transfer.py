@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from attrs import define, evolve
 
-from meshswarm.cluster.consensus import wire
+from meshswarm.cluster.consensus import leader_fitness, wire
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.snapshots import sending as snapshot_sending
 from meshswarm.cluster.snapshots.files import list_snapshots
@@ -21,6 +21,7 @@ from meshswarm.mesh.requests import Reply
 from meshswarm.store.commands import PutConfig
 from meshswarm.store.view_encoding import encode_view
 from tests.support.managers import FAST, Manager, Managers, managers, until
+from tests.support.patience import PATIENCE_S
 
 CHUNK = 2_000
 TRAILING = 20
@@ -36,6 +37,13 @@ SETTINGS = evolve(
 """Patient enough for one process that does the work of three, in debug mode, on a busy machine."""
 
 INSTALLED = "installed a snapshot"
+
+
+@pytest.fixture(autouse=True)
+def _keep_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the leader stay when a busy machine stalls it: a transfer ends with its leader's term."""
+    monkeypatch.setattr(leader_fitness, "DISK_STALL_MIN_S", PATIENCE_S)
+    monkeypatch.setattr(leader_fitness, "LOOP_STALL_MIN_S", PATIENCE_S)
 
 
 async def write(leader: Manager, count: int, rng: random.Random) -> None:
