@@ -5,13 +5,13 @@ decides about them. All other options stay strings, which Traefik parses itself.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
 from attrs import Factory, frozen
 
-from meshswarm.entry.rules import Rule, host_name, is_wildcard, parse_rule
+from meshswarm.entry.rules import Rule, host_name, is_wildcard, parse_rule, wildcard_over
 from meshswarm.errors import Invalid
 from meshswarm.ids import digest_id
 
@@ -34,6 +34,11 @@ _POINT = re.compile(r"(web|http)?[-_]?(?:(?P<tls>s|secured?|https|tls|ssl|443)|i
 """The usual names of the two public entry points. Any other name may mean a private one."""
 
 _ROUTER = ("entrypoints", "middlewares", "priority", "rule", "rulesyntax", "service", "tls")
+_OBSERVABILITY = ("accesslogs", "tracing", "traceverbosity")
+"""The options of a router that go to Traefik. Without `metrics`, a busy service would seem idle."""
+
+_SERVER = ("preservepath", "weight")
+"""The options of a server that go to Traefik."""
 
 
 @frozen(kw_only=True)
@@ -65,6 +70,7 @@ class Router:
     balancer: str
     certificates: frozenset[str]
     """The names for which certificates are to be ordered."""
+    observability: Tree = Factory(dict)
 
 
 @frozen(kw_only=True)
@@ -76,6 +82,7 @@ class Balancer:
     url: str = ""
     """A server that gets the requests in place of the tasks."""
     options: Tree = Factory(dict)
+    server_options: Tree = Factory(dict)
 
 
 @frozen(kw_only=True)
@@ -124,12 +131,26 @@ def _site(labelled: Labelled) -> Site:
             routers.append(_router(name, options, balancers))
         except Invalid as error:
             raise Invalid(f"router {name}: {error.message}") from None
+    notes = _notes(labelled, has_routers=bool(routers))
     return Site(
         routers=tuple(routers),
         middlewares=tree["middlewares"],
         balancers=balancers,
-        notes=tuple(dict.fromkeys(_notes(labelled, has_routers=bool(routers)))),
+        notes=tuple(dict.fromkeys([*notes, *_self_signed(routers, tree["routers"])])),
     )
+
+
+def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
+    """Yield a note for each router that counts on the resolver of its entry point. In Traefik, a
+    router without `tls` gets that resolver; the entry has none."""
+    ordered = {name for one in routers for name in one.certificates}
+    for router in routers:
+        bare = [one for one in sorted(router.rule.hosts) if not {one, wildcard_over(one)} & ordered]
+        if bare and "https" in router.schemes and "tls" not in written[router.name]:
+            yield (
+                f"router {router.name} orders no certificate for {bare[0]}, so browsers may refuse "
+                f"it: add traefik.http.routers.{router.name}.tls.certresolver=default"
+            )
 
 
 def _notes(labelled: Labelled, *, has_routers: bool) -> Iterator[str]:
@@ -141,6 +162,8 @@ def _notes(labelled: Labelled, *, has_routers: bool) -> Iterator[str]:
                 f"traefik.{key} is a label of Traefik 1: "
                 "write traefik.http.routers.NAME.rule=Host(`...`)"
             )
+        elif key.startswith("http.routers.") and key.endswith(".observability.metrics"):
+            yield f"traefik.{key:.100} has no effect: the entry counts all requests"
         elif not key.startswith("http.") and not _OURS.fullmatch(key):
             yield f"traefik.{key:.100} has no effect"
 
@@ -168,7 +191,7 @@ def _balancer(name: str, options: Tree, port: int) -> Balancer:
         own = dict(_section(options, "loadbalancer"))
         _only(options, "loadbalancer")
         server = _section(own, "server")
-        _only(server, "port", "scheme", "url")
+        _only(server, "port", "scheme", "url", *_SERVER)
         scheme = _text(server, "scheme", "http").lower()
         if scheme not in ("http", "https", "h2c"):
             raise Invalid(f"its scheme is http, https or h2c, not `{scheme:.40}`")
@@ -177,13 +200,16 @@ def _balancer(name: str, options: Tree, port: int) -> Balancer:
             scheme=scheme,
             url=_text(server, "url"),
             options={key: value for key, value in own.items() if key != "server"},
+            server_options=_texts(server, *_SERVER),
         )
     except Invalid as error:
         raise Invalid(f"traefik.http.services.{name}: {error.message}") from None
 
 
 def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Router:
-    _only(options, *_ROUTER)
+    _only(options, *_ROUTER, "observability")
+    observability = _section(options, "observability")
+    _only(observability, *_OBSERVABILITY, "metrics")
     if not (written := _text(options, "rule")):
         raise Invalid(f"it has no rule: write traefik.http.routers.{name}.rule=Host(`...`)")
     if "service" not in options and len(balancers) > 1:
@@ -205,6 +231,7 @@ def _router(name: str, options: Tree, balancers: Mapping[str, Balancer]) -> Rout
         middlewares=listed(_text(options, "middlewares")),
         balancer=_text(options, "service", next(iter(balancers), "")).lower(),
         certificates=_certificates(tls, rule) if isinstance(tls, dict) else frozenset(),
+        observability=_texts(observability, *_OBSERVABILITY),
     )
 
 
@@ -255,6 +282,10 @@ def _text(options: Tree, key: str, default: str = "") -> str:
     if not isinstance(value, str):
         raise Invalid(f"`{key}` takes a value, not options")
     return value.strip()
+
+
+def _texts(options: Tree, *keys: str) -> Tree:
+    return {key: _text(options, key) for key in keys if key in options}
 
 
 def _number(options: Tree, key: str, default: int, least: int, most: int) -> int:

@@ -9,10 +9,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from attrs import evolve, frozen
 
 from meshswarm.entry.labels import Balancer, Labelled, Router, Tree, listed, site_of
+from meshswarm.entry.rules import is_wildcard, wildcard_over
 from meshswarm.entry.services import served_labels
 from meshswarm.errors import Invalid
 from meshswarm.ids import ServiceId
-from meshswarm.model.entry import ENTRY
+from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.service import Service
 
 TO_HTTPS = "https-redirect"
@@ -148,3 +149,11 @@ class _Joining:
 
 def _scopes(source: Source) -> tuple[str, ...]:
     return (f"service {source.name}", *([f"stack {source.stack}"] if source.stack else []))
+
+
+def wanted_names(parts: Iterable[Routed], settings: EntrySettings) -> frozenset[str]:
+    """Return the names that need a certificate. A host that a wildcard covers needs none."""
+    names = frozenset(name for part in parts for one in part.routers for name in one.certificates)
+    if not settings.dns_command:
+        return names
+    return frozenset(one for one in names if is_wildcard(one) or wildcard_over(one) not in names)

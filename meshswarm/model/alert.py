@@ -24,6 +24,7 @@ class AlertKind(Enum):
     ROLLOUT_FAILED = "rollout_failed"
     CRASH_LOOP = "crash_loop"
     JOB_FAILED = "job_failed"
+    CERTIFICATE = "certificate"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
@@ -43,11 +44,11 @@ def alert_key(kind: AlertKind, subject: str) -> str:
 
 @frozen(kw_only=True)
 class Alert:
-    """One trouble of one node, service or job. The leader writes these rows."""
+    """One trouble of one node, service, job or certificate. The leader writes these rows."""
 
     kind: AlertKind
     subject: str
-    """The name of the node, service or job."""
+    """The name of the node, service, job or certificate."""
     message: str
     since_ms: int
     occurrence: str = ""

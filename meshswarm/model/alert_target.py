@@ -1,12 +1,36 @@
 """Read the URL or command of a receiver. No error repeats the text, which may be a secret."""
 
 import base64
+import re
 import shlex
+from enum import Enum
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from attrs import field, frozen
 
 from meshswarm.errors import Invalid
+
+
+class Payload(Enum):
+    """The form in which a webhook gets its messages."""
+
+    JSON = "json"
+    SLACK = "slack"
+    DISCORD = "discord"
+    TEAMS = "teams"
+    NTFY = "ntfy"
+
+
+_USUAL_URLS = {
+    Payload.SLACK: r"hooks\.slack\.com/services/.*|.*/api/(v\d+/)?webhooks/\d+/[^/]+/slack(\?.*)?",
+    Payload.DISCORD: r"(\w+\.)?discord(app)?\.com/api/(v\d+/)?webhooks/.*",
+    Payload.TEAMS: r"[^/]+\.(api\.powerplatform\.com|webhook\.office\.com)/.*",
+    Payload.NTFY: r"ntfy\.sh/(?!.*[?&](tpl|template)=).*",
+}
+"""The hosts and paths by which chats are recognised. The first match decides."""
+
+_PAYLOAD = "#payload="
+"""Names the payload at the end of a stored URL. Release 0.3 ignores it, as any fragment."""
 
 
 @frozen(kw_only=True)
@@ -22,6 +46,7 @@ class Webhook:
     """The path with the query."""
     authorization: str = field(repr=False)
     """The header for the URL's user and password; empty if it has none."""
+    payload: Payload = Payload.JSON
 
     @property
     def shown(self) -> str:
@@ -49,7 +74,21 @@ def webhook_of(url: str) -> Webhook:
         authority=(f"[{host}]" if ":" in host else host) + (f":{port}" if port else ""),
         path=quote(path, safe="%/?:@!$&'()*+,;=[]"),
         authorization="" if parts.username is None else f"Basic {base64.b64encode(login).decode()}",
+        payload=next((one for one in Payload if url.endswith(_PAYLOAD + one.value)), Payload.JSON),
     )
+
+
+def with_payload(url: str, payload: Payload | None) -> str:
+    """Return the URL to store for this payload, or else for that of the chat to which it leads.
+
+    :raises Invalid: if it is not a valid URL.
+    """
+    webhook = webhook_of(url)
+    usual = (
+        k for k, form in _USUAL_URLS.items() if re.fullmatch(form, webhook.host + webhook.path)
+    )
+    payload = payload or next(usual, webhook.payload)
+    return url if payload is webhook.payload else url + _PAYLOAD + payload.value
 
 
 def words_of(command: str) -> list[str]:

@@ -1,6 +1,7 @@
 """What labels define, how stacks are kept apart, and who may route a host."""
 
 import pytest
+import yaml
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,14 +10,17 @@ from meshswarm.entry.labels import site_of
 from meshswarm.entry.routing import full_name, route
 from meshswarm.entry.services import labels_of
 from meshswarm.errors import Denied
+from meshswarm.features.entry.agent.document import document_of, file_name
 from meshswarm.features.entry.decide.traefik import service_of
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.network import NetworkUse, Port
+from meshswarm.network.routes import Routes
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command, PutConfig, PutService, RollBackService
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.support.fake_cluster import cluster_of, then
+from tests.support.outlooks import task
 from tests.support.routed import host, labelled, source, spec
 
 PORT = "services.{}.loadbalancer.server.port={}"
@@ -175,3 +179,39 @@ def test_a_host_name_wins_over_a_wildcard_in_a_list() -> None:
     lines = (host("x.a.test"), "routers.r.rule=Host(`a.test`, `*.a.test`)")
     name, wildcard = (site_of(labelled(line)).routers[0] for line in lines)
     assert name.priority > wildcard.priority
+
+
+@pytest.mark.parametrize(
+    ("more", "is_warned"),
+    [
+        ([], True),
+        (["routers.r.tls=true"], False),
+        (["routers.r.tls.certresolver=le"], False),
+        (["routers.s.rule=Host(`a.test`) && Path(`/s`)", "routers.s.tls.certresolver=le"], False),
+    ],
+)
+def test_a_router_that_counts_on_the_resolver_of_its_entry_point_is_told(
+    more: list[str], is_warned: bool
+) -> None:
+    lines = ("routers.r.rule=Host(`a.test`)", "routers.r.entrypoints=websecure", *more)
+    notes = site_of(labelled(*lines)).notes
+    assert [True] * is_warned == ["orders no certificate for a.test" in one for one in notes]
+
+
+def test_options_of_observability_and_servers_reach_traefik() -> None:
+    web = source(
+        "web",
+        host("a"),
+        "routers.r.observability.accessLogs=false",
+        "routers.r.observability.metrics=false",
+        "services.s.loadbalancer.server.url=http://old/base",
+        "services.s.loadbalancer.server.preservePath=true",
+        "services.s.loadbalancer.server.weight=2",
+    )
+    made = document_of([web], Routes(), task(1, 1), "")
+    http = yaml.safe_load(made.files[file_name(web)])["http"]
+    ((router,), (service,)) = http["routers"].values(), http["services"].values()
+    assert {"accesslogs": "false"} == router["observability"]
+    server = {"url": "http://old/base", "preservepath": "true", "weight": "2"}
+    assert [server] == service["loadbalancer"]["servers"]
+    assert "metrics has no effect" in site_of(web.labelled).notes[0]

@@ -85,6 +85,21 @@ def test_the_owner_of_a_bad_label_gets_the_words_of_traefik(world: World) -> Non
     assert [HERE] == listed["addresses"]
 
 
+def test_traefik_takes_the_options_of_observability_and_servers(world: World) -> None:
+    labels = {
+        "traefik.http.routers.quiet.rule": "Host(`quiet.test`)",
+        "traefik.http.routers.quiet.service": "quiet",
+        "traefik.http.routers.quiet.observability.accessLogs": "false",
+        "traefik.http.routers.quiet.observability.traceVerbosity": "minimal",
+        "traefik.http.services.quiet.loadbalancer.server.weight": "2",
+        "traefik.http.services.quiet.loadbalancer.server.preservePath": "true",
+    }
+    file = world.folder / "quiet.yml"
+    file.write_text(world.compose({"host": "loud.test"}, labels))
+    world.dev.run("deploy", str(file), "--name", "quiet", timeout_s=PATIENCE_S)
+    eventually(lambda: get(world.http, "quiet.test").status == 200)
+
+
 def test_certificates_are_ordered_once_and_renewed_by_the_next_leader(world: World) -> None:
     dev, pebble = world.dev, world.pebble
     pebble.point("shop.test", HERE)

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from ssl import SSLContext
 from typing import Any
@@ -16,6 +16,7 @@ from meshswarm.store.topics.alerts import PutReceiver
 from meshswarm.store.view import View
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+REFUSED = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"
 BUSY = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"
 
 
@@ -37,6 +38,8 @@ class Hook:
     def __init__(self) -> None:
         self.url = ""
         self.answer: bytes | None = OK
+        self.takes: Callable[[str, Any], bool] = lambda _head, _body: True
+        """Requests that break this rule get the status 400, and are not noted."""
         self.heads: list[str] = []
         self.bodies: list[Any] = []
         self.writers: list[asyncio.StreamWriter] = []
@@ -46,7 +49,13 @@ class Hook:
         with suppress(asyncio.IncompleteReadError, ConnectionError):  # the sender gave up
             head = (await reader.readuntil(b"\r\n\r\n")).decode()
             size = int(head.partition("Content-Length: ")[2].split()[0])
-            self.bodies.append(json.loads(await reader.readexactly(size)))
+            text = (await reader.readexactly(size)).decode()
+            body = json.loads(text) if "application/json" in head else text
+            if not self.takes(head, body):
+                writer.write(REFUSED)
+                writer.close()
+                return
+            self.bodies.append(body)
             self.heads.append(head)
             if self.answer is not None:
                 writer.write(self.answer)

@@ -16,6 +16,7 @@ from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.features.alerts.decide.firing import TABLES
 from meshswarm.model.alert import ReceiverKind
+from meshswarm.model.alert_target import Payload
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
 from meshswarm.store.topics.alerts import RemoveReceiver
@@ -39,7 +40,7 @@ def add(
         str | None,
         typer.Option(
             metavar="URL",
-            help="Post each message as JSON to this URL. With -, read the URL from standard input.",
+            help="Post each message to this URL. With -, read the URL from standard input.",
         ),
     ] = None,
     command: Annotated[
@@ -48,6 +49,13 @@ def add(
             metavar="'PROGRAM ARGS'",
             help="Run this command on the leader, without a shell, with each message as JSON on "
             "its standard input.",
+        ),
+    ] = None,
+    payload: Annotated[
+        Payload | None,
+        typer.Option(
+            help="The form of the webhook's messages.",
+            show_default="that of the chat in the URL, else json",
         ),
     ] = None,
     output: Output = None,
@@ -60,12 +68,14 @@ def add(
     """
     if (webhook is None) == (command is None):
         raise typer.BadParameter("give either --webhook or --command")
+    if payload is not None and webhook is None:
+        raise typer.BadParameter("--payload needs --webhook; a command always gets JSON")
     if webhook == "-":
         webhook = sys.stdin.buffer.read(2 * MAX_TARGET_BYTES).decode(errors="replace").strip()
     kind = ReceiverKind.COMMAND if webhook is None else ReceiverKind.WEBHOOK
     options, text = options_of(ctx, output), webhook or command or ""
     target_of(kind, text)  # refuse a wrong target without asking the cluster
-    outcome = ask(options, lambda client: add_receiver(client, name, kind, text))
+    outcome = ask(options, lambda client: add_receiver(client, name, kind, text, payload))
     show(options, effects(outcome.effects))
 
 

@@ -8,7 +8,7 @@ from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
-from meshswarm.model.alert_target import webhook_of, words_of
+from meshswarm.model.alert_target import Payload, webhook_of, with_payload, words_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver
 from meshswarm.store.view import Table
@@ -25,8 +25,11 @@ def target_of(kind: ReceiverKind, text: str) -> tuple[str, str]:
     return words[0], "\0".join(words)
 
 
-async def add_receiver(client: Client, name: str, kind: ReceiverKind, text: str) -> Outcome:
+async def add_receiver(
+    client: Client, name: str, kind: ReceiverKind, text: str, payload: Payload | None = None
+) -> Outcome:
     """Encrypt the URL or command, and store the receiver."""
+    text = with_payload(text, payload) if kind is ReceiverKind.WEBHOOK else text
     shown, target = target_of(kind, text)
     secret = await client.sealed(SEALED_RECEIVER + name, target.encode())
     receiver = Receiver(

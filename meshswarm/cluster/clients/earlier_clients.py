@@ -1,9 +1,12 @@
-"""Show tasks to clients of release 0.3, which cannot decode `DesiredState.FETCHED`."""
+"""Show rows to clients of release 0.3, which cannot decode `DesiredState.FETCHED` and
+`AlertKind.CERTIFICATE`."""
 
 from attrs import evolve
 
+from meshswarm.model.alert import AlertKind, Notification
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.feed import Delta
+from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 
@@ -18,9 +21,26 @@ def earlier_view(view: View) -> View:
     return evolve(view, tasks=view.tasks.update(changed)) if changed else view
 
 
+def earlier_alerts(view: View) -> View:
+    """Return the view without the alerts that such a client cannot read."""
+    alerts = {key: one for key, one in view.alerts.items() if one.kind is not AlertKind.CERTIFICATE}
+    queued = {key: _known_changes(one) for key, one in view.notifications.items()}
+    return evolve(view, alerts=Map(alerts), notifications=Map(queued))
+
+
 def earlier_delta(delta: Delta) -> Delta:
-    """Return the delta with tasks that such a client can read."""
-    return evolve(delta, tasks=tuple(map(_known, delta.tasks)))
+    """Return the delta with tasks and alerts that such a client can read."""
+    return evolve(
+        delta,
+        tasks=tuple(map(_known, delta.tasks)),
+        alerts=tuple(one for one in delta.alerts if one.kind is not AlertKind.CERTIFICATE),
+        notifications=tuple(map(_known_changes, delta.notifications)),
+    )
+
+
+def _known_changes(row: Notification) -> Notification:
+    known = (one for one in row.changes if one.alert.kind is not AlertKind.CERTIFICATE)
+    return evolve(row, changes=tuple(known))
 
 
 def _is_unknown(task: Task) -> bool:

@@ -10,7 +10,12 @@ from contextlib import aclosing
 
 from meshswarm.answers import FileRow
 from meshswarm.cluster.change_feed import ALL
-from meshswarm.cluster.clients.earlier_clients import earlier_delta, earlier_view, is_earlier_client
+from meshswarm.cluster.clients.earlier_clients import (
+    earlier_alerts,
+    earlier_delta,
+    earlier_view,
+    is_earlier_client,
+)
 from meshswarm.cluster.clients.history import History
 from meshswarm.cluster.clients.needs import NEEDS, check_keys, visible
 from meshswarm.cluster.consensus.driver import Driver
@@ -327,7 +332,9 @@ class RpcHandlers:
 def _view_for(request: Request, view: View, tables: frozenset[Table]) -> View:
     """Return the view as the peer may read it, and can."""
     view = readable_view(view, request.peer.access, tables)
-    return earlier_view(view) if Table.TASKS in tables and is_earlier_client(request.body) else view
+    if not is_earlier_client(request.body):
+        return view
+    return earlier_alerts(earlier_view(view) if Table.TASKS in tables else view)
 
 
 def _delta_for(request: Request, delta: Delta) -> Delta:

@@ -1,7 +1,7 @@
 """Post a message to a webhook."""
 
 from meshswarm.cluster.outbound.http_client import FAILURES, failure_of, request
-from meshswarm.model.alert_target import Webhook
+from meshswarm.model.alert_target import Payload, Webhook
 
 MAX_HEAD_BYTES = 64 << 10
 """How much of an answer is read at most to find its status."""
@@ -12,7 +12,8 @@ async def post(webhook: Webhook, body: bytes) -> str:
 
     The reason has no part of the URL's path and none of the answer's text, which may repeat it.
     """
-    headers = {"Content-Type": "application/json"}
+    is_text = webhook.payload is Payload.NTFY
+    headers = {"Content-Type": "text/plain; charset=utf-8" if is_text else "application/json"}
     try:
         status, _ = await request(
             webhook, headers, body, most_bytes=MAX_HEAD_BYTES, status_only=True

@@ -1,5 +1,6 @@
 """List the additions of release 0.4, topic by topic."""
 
+from meshswarm.model.alert import AlertKind
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
 from meshswarm.model.rollout import Rollout, UpdatePolicy
 from meshswarm.model.stack import Owner, Stack
@@ -34,6 +35,7 @@ NEWS |= News(
     }
 )
 NEWS |= News(classes=frozenset({BindPaths}))
+NEWS |= News(members={AlertKind: frozenset({"CERTIFICATE"})})
 NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))
 
 NEWS |= News(

@@ -111,6 +111,27 @@ async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends
         assert b"sesame" not in view_of(leader).alert_receivers["chat"].sealed
 
 
+async def test_a_refused_message_is_reported_and_blocks_no_later_one(tmp_path, capsys, caplog):
+    async with webhook() as hook, alerting(tmp_path, 1) as (cluster, _):
+        (leader,) = cluster.members
+        words = ("alert", "add", "chat", "--webhook", hook.url, "--payload", "ntfy")
+        assert 0 == await cluster.command(*words)
+        hook.takes = lambda _head, _text: False
+        await leader.propose(WORKER)
+        await until(lambda: any(n.attempts > 3 for n in view_of(leader).notifications.values()))
+        await leader.propose(ForgetNode(node_id=WORKER.node_id))
+        await until(lambda: len(view_of(leader).notifications) == 2)
+        assert 0 == await cluster.command("alert", "status", "-o", "json")
+        assert "has not got node_lost/w1: the webhook answered 400" in capsys.readouterr().out
+
+        hook.takes = lambda _head, text: "FIRING" not in text
+        await until(lambda: not view_of(leader).notifications)
+        refusal, later = hook.bodies
+        assert "REFUSED: the webhook answered 400 to a message about 1 change;" in refusal
+        assert "[prod] RESOLVED: node w1 is no longer lost" == later
+        assert "alerts=node_lost/w1: the webhook answered 400" in caplog.text
+
+
 async def test_receivers_are_added_tested_replaced_and_removed(tmp_path, capsys, monkeypatch):
     got = tmp_path / "got $HOME; `id`"
     async with webhook() as hook, alerting(tmp_path, 1) as (cluster, _):

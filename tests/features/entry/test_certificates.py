@@ -5,6 +5,7 @@ import shutil
 import socket
 import ssl
 import threading
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -15,12 +16,22 @@ from meshswarm.errors import Denied
 from meshswarm.features.backup.file import BackupReader
 from meshswarm.features.backup.keys import Secret
 from meshswarm.features.backup.restoring import restore
+from meshswarm.features.entry.decide.orders import due
 from meshswarm.features.entry.leader.acme_program import result_of
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.entry.leader.order_process import Order, Result
 from meshswarm.formats import codec
 from meshswarm.mesh.peers import Lane
-from meshswarm.model.entry import ENTRY, KEYS, Certificate, EntrySettings, Issued, SealedKey
+from meshswarm.model.entry import (
+    ENTRY,
+    KEYS,
+    SEALED_ACCOUNT,
+    AcmeAccount,
+    Certificate,
+    EntrySettings,
+    Issued,
+    SealedKey,
+)
 from meshswarm.model.task import DesiredState
 from meshswarm.store.commands import CreateTask, PutService, RegisterNode
 from meshswarm.store.topics.entry import PutCertificate
@@ -120,18 +131,27 @@ class Limited(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps(problem).encode())
 
 
+class LimitedByHeader(Limited):
+    def end_headers(self) -> None:
+        self.send_header("Retry-After", "Sat, 03 Jan 1970 00:00:00 GMT")
+        super().end_headers()
+
+
 @pytest.mark.traefik
-def test_a_rate_limit_says_when_to_try_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("handler", "days"), [(Limited, 1), (LimitedByHeader, 2)])
+def test_a_rate_limit_says_when_to_try_again(
+    tmp_path: Path, handler: type[Limited], days: int
+) -> None:
     certificate, key = self_signed(tmp_path, HERE)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate, key)
-    with HTTPServer((HERE, 0), Limited) as server:
+    with HTTPServer((HERE, 0), handler) as server:
         server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.handle_request, daemon=True).start()
         url = f"https://{HERE}:{server.server_port}"
         result = order("a.test", authority=url, authority_ca=certificate.read_text())
     assert result.error.startswith("the authority refuses: too many certificates")
-    assert 86_400_000 == result.retry_at_ms
+    assert days * 86_400_000 == result.retry_at_ms
 
 
 @pytest.mark.traefik
@@ -145,3 +165,54 @@ def test_a_failing_dns_command_and_an_unknown_root_are_named(tmp_path: Path) -> 
         assert "present _acme-challenge.a.test` failed with exit code 3: no such zone" in failed
         assert "on every manager" in order("*.a.test", **known, dns_command=f"{script}2").error
         assert "certificate verify failed" in order("a.test", authority=pebble.url).error
+
+
+class Advising(BaseHTTPRequestHandler):
+    """Answers for three certificates in turn: revoked, unknown, and fine."""
+
+    years: list[int | None]
+
+    def do_GET(self) -> None:
+        body: object = {"renewalInfo": f"https://{self.headers['Host']}/advice"}
+        year = self.years.pop(0) if self.path.startswith("/advice/") else 0
+        if year:
+            window = {"start": f"{year}-01-01T00:00:00Z", "end": f"{year}-01-02T00:00:00Z"}
+            body = {"suggestedWindow": window}
+        self.send_response(404 if year is None else 200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+
+@pytest.mark.traefik
+async def test_a_certificate_is_ordered_early_if_its_authority_asks_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(Advising, "years", [2020, None, 2999], raising=False)
+    certificate, key = self_signed(tmp_path, HERE)
+    tls, pem = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate.read_text()
+    tls.load_cert_chain(certificate, key)
+    with HTTPServer((HERE, 0), Advising) as server, ExitStack() as stack:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        stack.callback(server.shutdown)
+        settings = EntrySettings(authority=f"https://{HERE}:{server.server_port}", authority_ca=pem)
+        async with managers(tmp_path, count=1) as cluster:
+            leader = await cluster.leads()
+            keeper = CertificateKeeper(leader.manager_node, leader.endpoint)
+            sealed = await _answered(lambda: keeper._seal(SEALED_ACCOUNT, result_of(Order()).key))
+            life = {"not_before_ms": 0, "not_after_ms": 1 << 50}
+            issued = Issued(chain=pem, key=sealed, authority=settings.authority, **life)
+            names = ("a.test", "b.test", "c.test")
+            for name in names:
+                await leader.propose(
+                    PutCertificate(certificate=Certificate(name=name, issued=issued))
+                )
+            rows = (await leader.read()).certificates
+            assert [] == due(names, rows, settings, 1)
+            account = AcmeAccount(key=sealed, thumbprint="")
+            await keeper._follow_advice([rows[name] for name in names], settings, account)
+            rows = (await leader.read()).certificates
+    assert ["a.test"] == [row.name for row in due(names, rows, settings, 1)]
+    assert ([], True) == (Advising.years, "no advice on b.test" in caplog.text)

@@ -1,18 +1,23 @@
-"""Find the troubles of nodes, services and jobs in a view.
+"""Find the troubles of nodes, services, jobs and certificates in a view.
 
 An alert that fires ends only once its subject works again, not as soon as a repair begins. So some
 conditions also read the stored alerts.
 """
 
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+
+from attrs import evolve
 
 from meshswarm.control.nodes.mass_outage import is_held
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.services.crash_loops import failures, last_failure, ran_ms
 from meshswarm.control.services.restart import end_of, stays_down
 from meshswarm.control.services.slots import Slot, slots_of
+from meshswarm.entry.routing import route, sources_of, wanted_names
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.disk_use import DISK_LOW
+from meshswarm.model.entry import ENTRY, Certificate
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
@@ -30,6 +35,12 @@ CALM_MS = 60_000
 ROLLED_BACK_MS = 600_000
 """How long the alert of a failed rollout lasts after the cluster has rolled the service back."""
 
+ORDER_FAILURES = 3
+"""How many orders of a certificate must fail in a row. The third comes after 11 minutes."""
+
+LAST_PART = 6
+"""A certificate expires soon in the last sixth of its life. Its renewal was due long before."""
+
 _BROKEN = (TaskState.FAILED, TaskState.REJECTED)
 
 
@@ -37,6 +48,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
     """Yield an alert for each trouble, without its cause. This looks at every task."""
     for node in view.nodes.values():
         yield from _of_node(view, node, now_ms)
+    yield from _of_certificates(view, now_ms)
     for job in view.jobs.values():
         run = last_result(view, job)
         if run is not None and run.phase is RunPhase.FAILED:
@@ -144,6 +156,33 @@ def _of_rollout(view: View, name: str, rollout: Rollout | None, now_ms: int) -> 
             since_ms=rollout.since_ms,
             occurrence=f"{rollout.edition} {state}",
         )
+
+
+def _of_certificates(view: View, now_ms: int) -> Iterator[Alert]:
+    entry = view.http_entries.get(ENTRY)
+    stages = [(row, stage) for row in view.certificates.values() if (stage := _stage(row, now_ms))]
+    if not stages or entry is None or ENTRY not in view.service_ids:
+        return
+    wanted = wanted_names(route(sources_of(view.services.values())), entry.settings)
+    for row, stage in stages:
+        if row.name in wanted:
+            message = f"the certificate for {row.name} {stage}"
+            if row.issued is not None:
+                end = datetime.fromtimestamp(row.issued.not_after_ms // 1_000, UTC)
+                message += f" (valid until {end:%Y-%m-%d %H:%M} UTC)"
+            message += f": {row.error}" if row.error else ""
+            yield evolve(_alert(AlertKind.CERTIFICATE, row.name, message, now_ms), occurrence=stage)
+
+
+def _stage(row: Certificate, now_ms: int) -> str:
+    """Return the trouble of a certificate in words; empty if it has none."""
+    is_failing, issued = row.failures >= ORDER_FAILURES, row.issued
+    if issued is None:
+        return "cannot be obtained" if is_failing else ""
+    left_ms = issued.not_after_ms - now_ms
+    if left_ms * LAST_PART < issued.not_after_ms - issued.not_before_ms:
+        return "expires soon" if left_ms > 0 else "has expired"
+    return "cannot be renewed" if is_failing else ""
 
 
 def _failed_run(name: str, run: Run) -> Alert:

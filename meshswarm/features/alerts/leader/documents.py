@@ -1,22 +1,28 @@
-"""Write the JSON that receivers get. Pure. Its keys are never renamed or removed."""
+"""Write the messages that receivers get. Pure. Their JSON keys are never renamed or removed."""
 
-import html
 import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
+from attrs import evolve
+
+from meshswarm.features.alerts.leader import chats
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import count
 from meshswarm.model.alert import AlertChange, AlertKind, Notification
+from meshswarm.model.alert_target import Payload
 
 MAX_LINES = 10
 """How many changes `text` names. It counts the others."""
 
+_STATUS = "`meshswarm alert status` lists what fires"
 _HINTS = {
     AlertKind.NODE_LOST: "meshswarm node ls",
     AlertKind.DISK_LOW: "meshswarm prune --node {}",
     AlertKind.ROLLOUT_FAILED: "meshswarm why {}",
     AlertKind.CRASH_LOOP: "meshswarm why {}",
     AlertKind.JOB_FAILED: "meshswarm why {}",
+    AlertKind.CERTIFICATE: "meshswarm entry ls",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is no longer lost",
@@ -24,44 +30,59 @@ _ENDS = {
     AlertKind.ROLLOUT_FAILED: "the failed rollout of {} is over",
     AlertKind.CRASH_LOOP: "service {} no longer crashes",
     AlertKind.JOB_FAILED: "job {} no longer fails",
+    AlertKind.CERTIFICATE: "the certificate for {} is issued, or no longer needed",
 }
 
 
-def notification_json(cluster: str, row: Notification) -> bytes:
+def notification_json(cluster: str, row: Notification, payload: Payload = Payload.JSON) -> bytes:
     """Return the message for a notification. It is the same in each attempt."""
-    left_out = row.more_firing + row.more_over
     lines = [_line(cluster, change) for change in row.changes[:MAX_LINES]]
-    if more := len(row.changes) + left_out - len(lines):
-        lines.append(f"[{cluster}] and {more} more; `meshswarm alert status` lists what fires")
-    is_firing = row.more_firing > 0 or not all(change.is_over for change in row.changes)
-    status = "firing" if is_firing else "resolved"
-    return _json(row.id, cluster, row.receiver, status, lines, row.changes, left_out)
+
+    def with_count() -> list[str]:
+        more = _count(row) - len(lines)
+        return [*lines, f"[{cluster}] and {more} more; {_STATUS}"] if more else lines
+
+    while not chats.fits(payload, with_count()):
+        lines = lines[:-1] or [lines[0][: len(lines[0]) * 3 // 4] + "..."]
+    return _body(cluster, row, _status(row), with_count(), payload)
 
 
-def check_json(cluster: str, receiver: str, test_id: str) -> bytes:
+def refusal_json(cluster: str, row: Notification, error: str, payload: Payload) -> bytes:
+    """Return the short message that takes the place of one that the receiver refuses."""
+    line = f"[{cluster}] REFUSED: {error} to a message about {count(_count(row), 'change')}"
+    short = evolve(row, id=f"{row.id}-refused", changes=(), more_firing=_count(row), more_over=0)
+    return _body(cluster, short, _status(row), [f"{line}; {_STATUS}"], payload)
+
+
+def check_json(cluster: str, receiver: str, test_id: str, payload: Payload = Payload.JSON) -> bytes:
     """Return the message of `meshswarm alert test`."""
     line = f"[{cluster}] TEST: alerts reach the receiver {receiver}"
-    return _json(test_id, cluster, receiver, "test", [line], (), 0)
+    row = Notification(id=test_id, receiver=receiver, number=0, created_at_ms=0, not_before_ms=0)
+    return _body(cluster, row, "test", [line], payload)
 
 
-def _json(
-    message_id: str,
-    cluster: str,
-    receiver: str,
-    status: str,
-    lines: Sequence[str],
-    changes: Sequence[AlertChange],
-    left_out: int,
+def _count(row: Notification) -> int:
+    return len(row.changes) + row.more_firing + row.more_over
+
+
+def _status(row: Notification) -> str:
+    is_firing = row.more_firing > 0 or not all(change.is_over for change in row.changes)
+    return "firing" if is_firing else "resolved"
+
+
+def _body(
+    cluster: str, row: Notification, status: str, lines: Sequence[str], payload: Payload
 ) -> bytes:
+    if payload is not Payload.JSON:
+        return chats.body_for(payload, lines)
     document = {
-        "id": message_id,
+        "id": row.id,
         "cluster": cluster,
-        "receiver": receiver,
+        "receiver": row.receiver,
         "status": status,
-        # Slack reads `<!channel>` and `<URL|words>` as markup, and a task's output may have both.
-        "text": html.escape("\n".join(lines), quote=False),
-        "alerts": [_alert(change) for change in changes],
-        "left_out": left_out,
+        "text": chats.text_for(payload, lines),
+        "alerts": [_alert(change) for change in row.changes],
+        "left_out": row.more_firing + row.more_over,
     }
     return json.dumps(document).encode() + b"\n"
 

@@ -1,20 +1,22 @@
 """Keep the stored alerts up to date and deliver their notifications, while this manager leads.
 
 The rows have everything that a new leader needs. A notification is deleted only after its receiver
-has accepted it, so it arrives at least once. Without receivers, this part sleeps.
+has accepted it, or a message that it was refused. Without receivers, this part sleeps.
 """
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.outbound import command
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes
-from meshswarm.features.alerts.leader import documents
-from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
-from meshswarm.model.alert_target import webhook_of
+from meshswarm.features.alerts.leader.documents import check_json, notification_json, refusal_json
+from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Notification, Receiver, ReceiverKind
+from meshswarm.model.alert_target import Payload, webhook_of
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.topics.alerts import RecordDelivery
@@ -33,6 +35,12 @@ DUE_S = 1.0
 
 RETRY_MS, MAX_RETRY_MS = 5_000, 600_000
 """The pause after the first failed attempt. It doubles up to the maximum."""
+
+REFUSALS = frozenset(f"the webhook answered {status}" for status in (400, 403, 413, 422))
+"""The errors that the content of a message can cause."""
+
+MAX_REFUSALS = 3
+"""The attempt from which a refused notification is replaced by a short message."""
 
 
 class Notifier:
@@ -116,11 +124,7 @@ class Notifier:
             if message_id is None or not self._leads:
                 return
             row = view.notifications.get(message_id)
-            if row is None:
-                body = documents.check_json(self._cluster, name, message_id)
-            else:
-                body = documents.notification_json(self._cluster, row)
-            error = (await self._send(view.alert_receivers[name], body))[:MAX_TEXT]
+            error = (await self._attempt(view.alert_receivers[name], message_id, row))[:MAX_TEXT]
             if error:
                 log.warning("cannot deliver receiver=%s id=%s: %s", name, message_id, error)
             retry_ms = min(RETRY_MS << min(row.attempts if row else 0, 20), MAX_RETRY_MS)
@@ -132,6 +136,24 @@ class Notifier:
         except Exception:  # a manager is worth more than its alerts
             log.exception("cannot deliver receiver=%s", name)
             await asyncio.sleep(RETRY_MS / 1_000)
+
+    async def _attempt(self, receiver: Receiver, message_id: str, row: Notification | None) -> str:
+        """Send a test or a notification. Return why that failed; empty if it did not.
+
+        If the receiver keeps refusing a notification, a short message takes its place, so that the
+        later ones can follow. If that is refused too, the receiver is at fault, and all must wait.
+        """
+        cluster, name = self._cluster, receiver.name
+        if row is None:
+            return await self._send(receiver, partial(check_json, cluster, name, message_id))
+        error = await self._send(receiver, partial(notification_json, cluster, row))
+        if error not in REFUSALS or row.error not in REFUSALS or row.attempts + 1 < MAX_REFUSALS:
+            return error
+        if await self._send(receiver, partial(refusal_json, cluster, row, error)):
+            return error
+        keys = " ".join(change.alert.key for change in row.changes)
+        log.warning("gave up receiver=%s id=%s alerts=%s: %s", name, row.id, keys, error)
+        return ""
 
     async def _record(self, result: RecordDelivery) -> None:
         """Store the result. Until that succeeds, this leader does not send the message again."""
@@ -145,17 +167,18 @@ class Notifier:
                     return
                 await asyncio.sleep(RETRY_MS / 1_000)
 
-    async def _send(self, receiver: Receiver, body: bytes) -> str:
+    async def _send(self, receiver: Receiver, body_for: Callable[[Payload], bytes]) -> str:
         """Return why the receiver did not accept the message; empty if it did."""
         bound_to = SEALED_RECEIVER + receiver.name
         try:
             target = self._encryption.unsealed(bound_to, receiver.sealed, receiver.key_id).decode()
             async with asyncio.timeout(DELIVERY_S):
                 if receiver.kind is ReceiverKind.COMMAND:
-                    return await command.run(target.split("\0"), body)
+                    return await command.run(target.split("\0"), body_for(Payload.JSON))
                 from meshswarm.cluster.outbound.webhook import post  # most managers never need h11
 
-                return await post(webhook_of(target), body)
+                webhook = webhook_of(target)
+                return await post(webhook, body_for(webhook.payload))
         except TimeoutError:
             return f"the {receiver.kind.value} took longer than {DELIVERY_S:g} s"
         except MeshswarmError as error:

@@ -142,6 +142,7 @@ def _routers(part: Routed, waits: Mapping[str, bool]) -> Tree:
             "priority": str(router.priority),
             **_destination(router, waits.get(router.balancer)),
             **({"tls": "true"} if scheme == "https" else {}),
+            **({"observability": router.observability} if router.observability else {}),
         }
         for router in part.routers
         for scheme in router.schemes
@@ -169,7 +170,7 @@ def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | 
 
 def _service(balancer: Balancer, places: Iterable[str]) -> Tree:
     urls = [balancer.url] if balancer.url else [f"{balancer.scheme}://{one}" for one in places]
-    servers = {"servers": [{"url": url} for url in urls]} if urls else {}
+    servers = {"servers": [{"url": url, **balancer.server_options} for url in urls]} if urls else {}
     return {"loadbalancer": {"passhostheader": "true", **balancer.options, **servers}}
 
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 from attrs import evolve
 
-from meshswarm.entry.routing import Routed
-from meshswarm.entry.rules import is_wildcard, wildcard_over
+from meshswarm.entry.routing import wanted_names as wanted_names
+from meshswarm.entry.rules import is_wildcard
 from meshswarm.model.entry import Certificate, EntrySettings, Issued
 
 DAY_MS = 86_400_000
@@ -15,14 +15,6 @@ BACKOFF_MS = (60_000, 600_000, 6_000_000, DAY_MS)
 
 MAX_PAUSE_MS = 7 * DAY_MS
 MAX_ERROR = 500
-
-
-def wanted_names(parts: Iterable[Routed], settings: EntrySettings) -> frozenset[str]:
-    """Return the names that need a certificate. A host that a wildcard covers needs none."""
-    names = frozenset(name for part in parts for one in part.routers for name in one.certificates)
-    if not settings.dns_command:
-        return names
-    return frozenset(one for one in names if is_wildcard(one) or wildcard_over(one) not in names)
 
 
 def obstacle_to(name: str, settings: EntrySettings) -> str:

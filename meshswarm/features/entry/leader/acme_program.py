@@ -5,8 +5,9 @@ import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 from typing import Any
 
 from acme import challenges, client, crypto_util, errors, messages
@@ -33,8 +34,29 @@ _RETRY_AFTER = re.compile(r"retry after (\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) UTC")
 """How Let's Encrypt words the end of a rate limit."""
 
 
+class _LimitError(errors.Error):
+    """Raised if the authority says in a header when to come back. The library drops that header."""
+
+    def __init__(self, response: Any) -> None:
+        detail = f"status {response.status_code}"
+        with suppress(ValueError, LookupError, TypeError):  # a proxy's page has no such detail
+            detail = response.json()["detail"]
+        super().__init__(f"the authority refuses: {detail}")
+        after, self.until_ms = response.headers["Retry-After"], 0
+        with suppress(ValueError):  # then the usual pause applies
+            is_seconds = after.isdigit()
+            start = datetime.now(UTC) if is_seconds else parsedate_to_datetime(after)
+            self.until_ms = _ms(start) + (1_000 * int(after[:9]) if is_seconds else 0)
+
+
 class _Network(client.ClientNetwork):
     """Repeats a request whose nonce was refused more often than the library's one time."""
+
+    def _send_request(self, *args: Any, **kwargs: Any) -> Any:
+        response = super()._send_request(*args, **kwargs)
+        if response.status_code in (429, 503) and "Retry-After" in response.headers:
+            raise _LimitError(response)
+        return response
 
     def post(self, *args: Any, **kwargs: Any) -> Any:
         for _ in range(NONCE_TRIES):
@@ -48,7 +70,7 @@ class _Network(client.ClientNetwork):
 
 def result_of(order: Order) -> Result:
     """Carry out the order, and put the usual failures into words."""
-    if not order.name:
+    if not (order.name or order.chains):
         key = _new_key()
         return Result(key=key, thumbprint=b64encode(_jwk(key).thumbprint()).decode())
     result = Result()
@@ -62,7 +84,9 @@ def result_of(order: Order) -> Result:
 
 def _attempt(order: Order, cleanup: ExitStack) -> Result:
     try:
-        return _obtain(order, cleanup)
+        return _advice(order, cleanup) if order.chains else _obtain(order, cleanup)
+    except _LimitError as error:
+        return Result(error=str(error), retry_at_ms=error.until_ms)
     except errors.ValidationError as error:
         tried = (one for failed in error.failed_authzrs for one in failed.body.challenges)
         said = "; ".join(str(one.error.detail).rstrip(".") for one in tried if one.error)
@@ -88,6 +112,21 @@ def _refusal(error: messages.Error) -> Result:
     found = _RETRY_AFTER.search(error.detail or "")
     until_ms = _ms(datetime.fromisoformat(found[1]).replace(tzinfo=UTC)) if found else 0
     return Result(error=f"the authority refuses: {error.detail or error}", retry_at_ms=until_ms)
+
+
+def _advice(order: Order, cleanup: ExitStack) -> Result:
+    """Ask which certificates to renew now, such as revoked ones (RFC 9773)."""
+    acme, names, failure = _client(order, _jwk(order.account_key), cleanup), [], ""
+    for name, chain in order.chains.items():
+        try:
+            at, _ = acme.renewal_time(chain.encode())
+        except errors.ARIError as error:
+            failure = f"no advice on {name}: {error.__cause__ or error}"
+            if isinstance(error.__cause__, _LimitError | OSError):
+                break
+        else:
+            names += [name] if at is not None and at <= datetime.now(UTC) else []
+    return Result(to_renew=tuple(names), error=failure)
 
 
 def _obtain(order: Order, cleanup: ExitStack) -> Result:
@@ -131,6 +170,8 @@ def _client(order: Order, account: JWK, cleanup: ExitStack) -> client.ClientV2:
     agent = f"meshswarm/{__version__}"
     net = _Network(account, alg=ES256, verify_ssl=trusted, user_agent=agent, timeout=REQUEST_S)
     acme = client.ClientV2(client.ClientV2.get_directory(settings.authority, net), net)
+    if order.chains:  # advice needs no account
+        return acme
     wanted = messages.NewRegistration.from_data(
         email=settings.email or None, terms_of_service_agreed=True
     )

@@ -9,6 +9,8 @@ task of the entry.
 import asyncio
 import logging
 
+from attrs import evolve
+
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.entry.routing import route, sources_of
 from meshswarm.errors import Corrupt, Denied, MeshswarmError, Unavailable
@@ -41,6 +43,9 @@ log = logging.getLogger("meshswarm.certificates")
 LOOK_S = 1.0
 AFTER_ERROR_S = 5.0
 
+FIRST_ADVICE_MS, ADVICE_MS = 600_000, 21_600_000
+"""When a manager first asks the authority which certificates to renew early, and how often then."""
+
 
 class CertificateKeeper:
     """A part of each manager."""
@@ -53,6 +58,7 @@ class CertificateKeeper:
         self._wanted: tuple[object, frozenset[str]] = (None, frozenset())
         self._unsaved: tuple[Order, Result] | None = None
         """A finished order that the cluster has not stored yet, such as during an election."""
+        self._advice_at_ms = now_ms() + FIRST_ADVICE_MS
         endpoint.on_call(KEYS, self._give, roles=NODES)
 
     async def run(self) -> None:
@@ -89,6 +95,31 @@ class CertificateKeeper:
             await self._proposals.propose(PutCertificate(certificate=orders.begun(row, now_ms())))
             order = Order(name=row.name, settings=entry.settings, account_key=key)
             self._unsaved = order, await carry_out(order)
+        elif entry.account is not None and now_ms() >= self._advice_at_ms:
+            self._advice_at_ms = now_ms() + ADVICE_MS
+            wanted = [rows[name] for name in sorted(names) if name in rows]
+            await self._follow_advice(wanted, entry.settings, entry.account)
+
+    async def _follow_advice(
+        self, rows: list[Certificate], settings: EntrySettings, account: AcmeAccount
+    ) -> None:
+        """Request the orders that the authority wants before their time. Pauses stay in force."""
+        chains = {
+            row.name: row.issued.chain
+            for row in rows
+            if row.issued and row.issued.authority == settings.authority and not row.is_requested
+        }
+        if not chains:
+            return
+        key = self._opened(SEALED_ACCOUNT, account.key)
+        advice = await carry_out(Order(settings=settings, account_key=key, chains=chains))
+        if advice.error:
+            log.warning("cannot ask which certificates to renew early: %s", advice.error)
+        for row in (one for one in rows if one.name in advice.to_renew):
+            log.info("the authority asks to renew name=%s", row.name)
+            await self._proposals.propose(
+                PutCertificate(certificate=evolve(row, is_requested=True))
+            )
 
     async def _names(self, view: View, settings: EntrySettings) -> frozenset[str]:
         if self._wanted[0] != (view.services, settings):

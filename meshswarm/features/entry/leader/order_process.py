@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import PIPE
+from collections.abc import Mapping
 from contextlib import suppress
 
 from attrs import field, frozen
@@ -21,11 +22,13 @@ CLEAN_UP_S = 2.0
 
 @frozen(kw_only=True)
 class Order:
-    """The input of the program. Without a name, it only makes the key of an account."""
+    """The input of the program. Without a name and chains, it only makes an account's key."""
 
     name: str = ""
     settings: EntrySettings = EntrySettings()
     account_key: bytes = field(default=b"", repr=False)
+    chains: Mapping[str, str] = field(factory=dict, repr=False)
+    """Certificates by name. The program only asks the authority which of them to renew now."""
 
 
 @frozen(kw_only=True)
@@ -39,6 +42,7 @@ class Result:
     not_after_ms: int = 0
     error: str = ""
     retry_at_ms: int = 0
+    to_renew: tuple[str, ...] = ()
 
 
 async def carry_out(order: Order) -> Result:

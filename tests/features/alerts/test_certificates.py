@@ -1,0 +1,78 @@
+"""Certificates that cannot be renewed, or are about to expire, are alerts."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cluster.clients.earlier_clients import earlier_alerts, earlier_delta
+from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
+from meshswarm.features.alerts.leader.documents import notification_json
+from meshswarm.features.entry.decide.orders import DAY_MS
+from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, HttpEntry, Issued, SealedKey
+from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.store.commands import PutService
+from meshswarm.store.feed import delta_of
+from meshswarm.store.persistent_map import Map
+from meshswarm.store.view import Table
+from tests.features.alerts.test_decide import Cluster
+from tests.support.builders import NOW_MS, node, only, service, view
+from tests.support.fake_cluster import then
+from tests.support.routed import spec
+
+NAME, KEY = "a.test", "certificate/a.test"
+ROUTE = (f"routers.r.rule=Host(`{NAME}`)", "routers.r.tls.certresolver=le")
+
+
+def state(days_left, failures=0, labels=ROUTE, version="0.4.0"):
+    """A cluster with an entry, and a certificate for 90 days."""
+    end_ms = NOW_MS + (days_left or 0) * DAY_MS
+    times = {"not_before_ms": end_ms - 90 * DAY_MS, "not_after_ms": end_ms}
+    issued = Issued(chain="", key=SealedKey(sealed=b"", key_id="k"), authority="", **times)
+    error = "port 80 is closed" if failures else ""
+    row = Certificate(
+        name=NAME, issued=issued if days_left else None, failures=failures, error=error
+    )
+    described = NodeDescription(meshswarm_version=version)
+    manager = evolve(node("a", role=NodeRole.MANAGER), description=described)
+    made = then(view([manager], [service(ENTRY)]), PutService(spec=spec("web", *labels)))
+    entries = Map({ENTRY: HttpEntry(settings=EntrySettings())})
+    return evolve(made, http_entries=entries, certificates=Map({NAME: row}))
+
+
+@pytest.mark.parametrize(
+    ("days_left", "failures", "words"),
+    [
+        (29, 2, None),
+        (None, 2, None),
+        (None, 3, "cannot be obtained: port 80 is closed"),
+        (29, 3, "cannot be renewed (valid until 20"),
+        (14, 0, "expires soon (valid until 20"),
+        (-1, 9, "has expired"),
+    ],
+)
+def test_the_trouble_is_named(days_left, failures, words):
+    alerts = firing(only(state(days_left, failures), frozenset(TABLES)), NOW_MS)
+    assert [True] * bool(words) == [f"for {NAME} {words}" in one.message for one in alerts]
+
+
+def test_each_stage_is_a_message_and_a_renewal_ends_the_alert():
+    cluster = Cluster()
+    stages = ((29, 3), (20, 9), (14, 9), (-1, 9), (90, 0))
+    starts, ends = [f"+{KEY}"], [f"-{KEY}"]
+    assert [starts, [], starts, starts, ends] == [cluster.reported(state(*one)) for one in stages]
+
+
+def test_a_certificate_that_no_route_needs_may_expire():
+    assert [] == firing(state(-1, labels=ROUTE[:1]), NOW_MS)
+
+
+def test_managers_and_clients_of_release_0_3_never_get_the_new_kind():
+    assert [] == alert_changes(state(14, version="0.3.0"), NOW_MS)
+    cluster = Cluster()
+    cluster.look(state(14))
+    (row,) = cluster.view.notifications.values()
+    assert b"try `meshswarm entry ls`" in notification_json("prod", row)
+    keys = [(Table.ALERTS, KEY), (Table.NOTIFICATIONS, row.id)]
+    delta = earlier_delta(delta_of(cluster.view, keys, frozenset(Table)))
+    assert ((), ()) == (delta.alerts, delta.notifications[0].changes)
+    earlier = earlier_alerts(cluster.view)
+    assert (0, ()) == (len(earlier.alerts), earlier.notifications[row.id].changes)
