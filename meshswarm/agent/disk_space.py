@@ -88,7 +88,7 @@ class DiskSpace:
 
     async def _look(self) -> list[Disk | None]:
         paths = (self.engine_root, self.image_root, self._data_dir)
-        disks = await self._calls.run(lambda: [one and self._measure(one) for one in paths])
+        disks = await self._calls.run(lambda: [self._measure(at) if at else None for at in paths])
         low: dict[int, str] = {}
         for disk in filter(None, disks):
             least = self._threshold(disk)

@@ -17,7 +17,7 @@ from meshswarm.cli.main import main
 from meshswarm.model.image_messages import DAMAGED, TIDY
 from meshswarm.store.lookups.images import engine_nodes
 from tests.support.dev import eventually
-from tests.support.images import blob_of, put, tar_of
+from tests.support.images import blob_of, put, saved, tar_of
 from tests.support.shop_hosts import PATIENT, Shop, view
 from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, fleet
@@ -131,7 +131,8 @@ def test_a_base_that_came_by_hand_is_not_sent_and_outlives_image_rm(user):
 
 def test_an_image_outlives_an_older_one_with_the_same_layers(user):
     layers, engine = [layer(9), *app("same")], user.hosts.engines["c"]
-    put(engine.url, "older:1", layers)
+    with engine.api() as api:  # compressed, as after a pull, so that only snapshots are shared
+        list(api.load_image(saved("older:1", layers, "gzip")))
     put(user.engine.url, "newer:1", layers, author="only the configuration differs")
     user.run("image push newer:1 --node c")
     engine.docker("rmi", "older:1")
