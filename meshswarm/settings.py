@@ -167,6 +167,10 @@ class LivenessSection:
     down_ms: int = field(default=4000, validator=and_(ge(200), le(3_600_000)))
     restart_ms: int = field(default=60_000, validator=and_(ge(0), le(3_600_000)))
     """How long the tasks of a restarting node wait for it. With 0, nodes announce no restart."""
+    shutdown_ms: int = field(default=60_000, validator=and_(ge(0), le(600_000)))
+    """How long a host that shuts down waits for its tasks to move. With 0, no task moves."""
+    reboot_ms: int = field(default=300_000, validator=and_(ge(1_000), le(3_600_000)))
+    """How long a host that has shut down may be away before it is down."""
     forget_ms: int = field(default=0, validator=and_(ge(0), le(31_536_000_000)))
     """After how much time dead workers are forgotten. 0 means never."""
     storm_percent: int = field(default=55, validator=and_(ge(1), le(100)))

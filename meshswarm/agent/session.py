@@ -35,7 +35,7 @@ from meshswarm.store.assignments import AssignmentChange, SessionHello
 from meshswarm.store.commands import Command, RegisterNode, encode_command
 from meshswarm.store.outcome import outcome_of
 from meshswarm.store.topics.members import RemoveMember
-from meshswarm.store.topics.nodes import AnnounceRestart
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 
 log = logging.getLogger(__name__)
 
@@ -189,11 +189,19 @@ class Session:
             incarnation=self._identity.incarnation,
             restart_ms=restart_ms,
         )
+        await self._announce(command)
+        self._lease.extended(restart_ms)
+
+    async def announce_shutdown(self) -> None:
+        """Tell the cluster that this host shuts down. Raises as `announce_restart` does."""
+        me = self._identity
+        await self._announce(AnnounceShutdown(node_id=me.node_id, incarnation=me.incarnation))
+
+    async def _announce(self, command: Command) -> None:
         try:
             await self.propose(command)
         except (Denied, Unavailable):
             await self._propose_elsewhere(command)
-        self._lease.extended(restart_ms)
 
     async def leave(self) -> list[str]:
         """Take this node out of the cluster. Raises the cluster's refusal, or `Unavailable`.

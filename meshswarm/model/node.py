@@ -19,6 +19,9 @@ both."""
 MAX_EVENTS = 20
 """How many events are kept of a node."""
 
+SHUTTING_DOWN = "shutting down"
+"""The event of a node whose host announced an orderly shutdown."""
+
 MAX_DOWNS = 16
 """How many of the times when a node went down are kept."""
 
@@ -87,8 +90,9 @@ class NodeEvent:
     at_ms: int
     """When the event happened, in log time."""
     event: str
-    """`down`, `ready`, `unstable`, `restarting`, `disk low`, `disk ok`, `leader` for a manager
-    that began to lead, or `forgot` for a leader that forgot a dead worker."""
+    """`down`, `ready`, `unstable`, `restarting`, `shutting down`, `shut down`, `disk low`,
+    `disk ok`, `leader` for a manager that began to lead, or `forgot` for a leader that forgot a
+    dead worker."""
     message: str = ""
 
 
@@ -124,6 +128,9 @@ class Node:
     restart_ms: int = 0
     """How long the node may be silent because it announced a restart when it stopped. 0 once it has
     registered again, or if it announced none."""
+    is_shutting_down: bool = False
+    """Whether the host announced an orderly shutdown, and its node has not registered since. Until
+    `restart_ms` is set too, the node still runs and waits for its tasks to move."""
     number: int = 0
     """The number from which the node's addresses follow (`model.addresses`); 0 if it has none."""
     version: Version = Version(0)

@@ -71,6 +71,8 @@ class Endpoint:
     """The names by which the container knows itself. Programs announce these to their peers."""
     unchecked_from: int = 0
     """The log index that placed the task, if no health check says when it listens; else 0."""
+    is_shutting_down: bool = False
+    """Whether the task's host shuts down."""
 
     @cached_property
     def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
@@ -101,7 +103,7 @@ def standing_of(task: Task, node: Node | None) -> Standing:
 def carries_traffic(node: Node) -> bool:
     """Return whether the node's host is believed to work. It works on while its node restarts."""
     if node.state is NodeState.SUSPECT:
-        return node.restart_ms > 0
+        return node.restart_ms > 0 and not node.is_shutting_down
     return node.state is not NodeState.DOWN
 
 
@@ -139,6 +141,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
         name_servers=tuple(map(str, servers)) if isinstance(servers, list | tuple) else (),
         names=_own_names(task, spec, node) if task.addresses else (),
         unchecked_from=task.fencing.index if _is_unchecked(task) else 0,
+        is_shutting_down=node is not None and node.is_shutting_down,
     )
 
 
@@ -170,7 +173,8 @@ def chosen(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     """Return those endpoints of one service that get new connections, sorted by task id.
 
     A task without a health check gets none while an earlier task of its slot is as fit. So in a
-    rollout that starts first, it has until the stop of that task to begin to listen.
+    rollout that starts first, it has until the stop of that task to begin to listen. Tasks on a
+    host that shuts down get connections only while no other task is as fit.
     """
     fit = [one for one in endpoints if one.standing in PREFERENCE]
     best = min((one.standing for one in fit), key=PREFERENCE.index, default=None)
@@ -179,5 +183,6 @@ def chosen(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     for one in fit:
         slot = one.slot or one.node_id
         first[slot] = min(one.unchecked_from, first.get(slot, one.unchecked_from))
-    ready = (one for one in fit if one.unchecked_from == first[one.slot or one.node_id])
-    return sorted(ready, key=lambda one: one.task_id)
+    ready = [one for one in fit if one.unchecked_from == first[one.slot or one.node_id]]
+    staying = [one for one in ready if not one.is_shutting_down]
+    return sorted(staying or ready, key=lambda one: one.task_id)

@@ -37,6 +37,8 @@ class NodeRoute:
     """The node's number; 0 if it cannot join networks across hosts."""
     wire: Wire = Wire()
     is_down: bool = False
+    is_away: bool = False
+    """Whether the node announced a restart or a shutdown, and has not returned."""
 
 
 @frozen(kw_only=True)
@@ -150,6 +152,7 @@ def _node_route(node: Node) -> NodeRoute:
         number=node.number if node.is_wired else 0,
         wire=evolve(node.description.wire, problems=()),
         is_down=node.state is NodeState.DOWN,
+        is_away=node.restart_ms > 0 or node.is_shutting_down,
     )
 
 

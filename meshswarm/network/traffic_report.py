@@ -78,6 +78,8 @@ def _report(view: View, endpoint: Endpoint, *, gets_traffic: bool) -> EndpointRe
         reason = "the readiness probe fails"
     if endpoint.standing is Standing.SILENT and _works(view, endpoint.node_id):
         reason = "the engine does not answer"
+    if endpoint.is_shutting_down and endpoint.standing in (Standing.SERVING, Standing.SILENT):
+        reason = "the host shuts down"
     return EndpointReport(
         name=f"{task.service_name}.{task.slot or where}",
         task_id=task.id,
@@ -149,7 +151,7 @@ def traffic_changes(
     """
     touched = set(task_ids)
     for node_id in node_ids:
-        if _works(before, node_id) != _works(after, node_id):
+        if _works(before, node_id) != _works(after, node_id) or _shuts_down(after, node_id):
             touched.update(after.tasks_by_node.get(node_id, ()))
     by_service: dict[ServiceId, set[TaskId]] = {}
     for task_id in touched:
@@ -169,12 +171,16 @@ def _works(view: View, node_id: NodeId) -> bool:
     return node_id in view.nodes and carries_traffic(view.nodes[node_id])
 
 
+def _shuts_down(view: View, node_id: NodeId) -> bool:
+    return node_id in view.nodes and view.nodes[node_id].is_shutting_down
+
+
 def _concerned(view: View, service_id: ServiceId, touched: set[TaskId]) -> set[TaskId]:
     """Return the tasks to compare. While one task serves on, only the touched ones can change."""
     every = view.tasks_by_service.get(service_id, ())
     for task_id in every:
         one = None if task_id in touched else _balanced(view, view.tasks[task_id])
-        if one is not None and one.standing is Standing.SERVING:
+        if one is not None and one.standing is Standing.SERVING and not one.is_shutting_down:
             return {*touched, task_id}
     return {*touched, *every}
 

@@ -50,10 +50,13 @@ from meshswarm.node.part_settings import (
 from meshswarm.node.role import Again, RoleWatch
 from meshswarm.node.root_access import keep_root_access
 from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.shutdown import empty_if_shutdown, serve_shutdowns
 from meshswarm.node.start import NodeStart, addresses_of, refuse_lost_data, removed_node, start_of
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
+
+LOG_FORMAT = "%(levelname)s %(name)s %(message)s"
 
 GC_THRESHOLD = (5_000, 2, 500)
 """The thresholds of the garbage collector, whose runs stop every thread.
@@ -91,7 +94,7 @@ killed the node first, tasks would stay behind that nobody stops."""
 
 
 def run(settings: Settings) -> int:
-    """Run the node until SIGTERM or SIGINT, and return the exit code of the process.
+    """Run the node until SIGTERM, SIGINT or SIGPWR, and return the exit code of the process.
 
     Raises the error that kept the node from starting, or that ended it.
     """
@@ -167,7 +170,7 @@ async def _serve(
             log.info("started node=%s id=%s", settings.node.name, settings.me.id)
             await stop.wait()
             systemd.notify("STOPPING=1")
-            await _prepare_stop(settings, agent, manager, is_removed=roles.is_removed)
+            await _prepare_stop(settings, agent, manager, roles)
             for task in running:
                 task.cancel()
             fenced.cancel()
@@ -200,8 +203,10 @@ def _start_collector() -> None:
 
 
 def _stop_on_signals(roles: RoleWatch) -> None:
+    loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, roles.stop_for_good)
+        loop.add_signal_handler(number, roles.stop_for_good)
+    loop.add_signal_handler(signal.SIGPWR, partial(roles.stop_for_good, is_shutdown=True))
 
 
 def _endpoint(
@@ -241,15 +246,18 @@ def _admins(data_dir: DataDir, start: NodeStart) -> Iterator[Peer]:
 
 
 async def _prepare_stop(
-    settings: Settings, agent: Agent, manager: ManagerNode | None, *, is_removed: bool
+    settings: Settings, agent: Agent, manager: ManagerNode | None, roles: RoleWatch
 ) -> None:
     """Prepare the cluster for the end of this node.
 
-    Announce a restart, or stop the tasks if the node was removed. Then transfer leadership.
+    Announce a restart, after emptying the host if that shuts down. A node that was removed stops
+    its tasks instead. Then transfer leadership.
     """
-    if is_removed:
+    if roles.is_removed:
         systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (STOP_TASKS_S + HAND_OVER_S + SPARE_S))}")
         await agent.stop_tasks(STOP_TASKS_S)
+    elif await empty_if_shutdown(settings, agent, manager, roles):
+        await agent.announce_restart(settings.liveness.reboot_ms, ANNOUNCE_S)
     elif settings.liveness.restart_ms:
         await agent.announce_restart(settings.liveness.restart_ms, ANNOUNCE_S)
     if manager is not None:
@@ -331,6 +339,7 @@ def _manager_parts(
     settings: Settings, manager: ManagerNode, endpoint: Endpoint, agent: Agent, keys: KeyPair
 ) -> dict[str, Work]:
     serve_features(manager, endpoint)
+    serve_shutdowns(manager, endpoint)
     return {
         "manager": manager.run,
         "root access": partial(keep_root_access, manager, keys, settings.node.data_dir),
@@ -343,7 +352,7 @@ def _log_to_stderr(settings: Settings) -> None:
     logging.basicConfig(
         stream=sys.stderr,
         level=settings.log.level.value.upper(),
-        format="%(asctime)s %(levelname)s %(name)s %(message)s",
+        format=("" if systemd.logs_to_journal() else "%(asctime)s ") + LOG_FORMAT,
     )
 
 

@@ -41,6 +41,9 @@ class RoleWatch:
         self, file: RosterFile, addresses: dict[NodeId, str], role: NodeRole, stop: asyncio.Event
     ) -> None:
         self.is_removed = False
+        self.is_asked_to_stop = False
+        self.is_shutdown = False
+        """Whether the request to stop said that the host shuts down."""
         self.manager: ManagerNode | None = None
         """The manager of this node, if it is one and can read its data."""
         self.worker_endpoint: Endpoint | None = None
@@ -51,7 +54,6 @@ class RoleWatch:
         self._stop = stop
         self._new_role: NodeRole | None = None
         self._unlock_key: bytes | None = None
-        self._is_asked_to_stop = False
         self._newest: StoredRoster | None = None
         self._news = asyncio.Event()
 
@@ -99,9 +101,10 @@ class RoleWatch:
             raise Unavailable("this node does not know the managers yet")
         return Reply(None, (codec.encode(stored.roster),))
 
-    def stop_for_good(self) -> None:
+    def stop_for_good(self, *, is_shutdown: bool = False) -> None:
         """Stop the node because somebody asks for it, also if it is about to start again."""
-        self._is_asked_to_stop = True
+        self.is_asked_to_stop = True
+        self.is_shutdown |= is_shutdown
         self._stop.set()
 
     def unlocked(self, unlock_key: bytes) -> None:
@@ -112,7 +115,7 @@ class RoleWatch:
     def again(self, unlock_key: bytes | None) -> Again | None:
         """Return why the node has to start again; None if it need not. `unlock_key` is the key that
         it has had until now."""
-        if self._is_asked_to_stop:
+        if self.is_asked_to_stop:
             return None
         if self._unlock_key is not None:
             return Again("with the unlock key", self._unlock_key)

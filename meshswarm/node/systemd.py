@@ -4,6 +4,15 @@ import os
 import socket
 
 
+def logs_to_journal() -> bool:
+    """Return whether stderr leads to the journal, which adds the time itself (systemd.exec(5))."""
+    stream = os.environ.get("JOURNAL_STREAM")
+    if not stream:
+        return False
+    stderr = os.fstat(2)  # a child with another stderr inherits the variable
+    return stream == f"{stderr.st_dev}:{stderr.st_ino}"
+
+
 def notify(state: str) -> None:
     """Send a state, such as `READY=1` or `STOPPING=1`, to the supervisor of this process.
 

@@ -16,7 +16,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node import SHUTTING_DOWN, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
@@ -24,7 +24,7 @@ from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.pool_events import pool_events
 from meshswarm.reports.volume_transfer_events import transfer_events
-from meshswarm.reports.wording import instant, is_restarting, node_name
+from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View
 
@@ -342,10 +342,6 @@ def _node(node: Node, event: str, at_ms: int, message: str = "") -> Event:
     )
 
 
-def _state(node: Node) -> str:
-    return "restarting" if is_restarting(node) else node.state.value
-
-
 def node_past(node: Node) -> Iterator[Event]:
     """Yield the node's recorded events, earlier times when it went down, and its state."""
     recorded = {(one.event, one.at_ms) for one in node.events}
@@ -354,8 +350,9 @@ def node_past(node: Node) -> Iterator[Event]:
     for at_ms in node.downs_ms:
         if (NodeState.DOWN.value, at_ms) not in recorded and at_ms != node.since_ms:
             yield _node(node, NodeState.DOWN.value, at_ms)
-    if (_state(node), node.since_ms) not in recorded:
-        yield _node(node, _state(node), node.since_ms, node.message)
+    state = state_in_words(node)
+    if (state, node.since_ms) not in recorded and state != SHUTTING_DOWN:
+        yield _node(node, state, node.since_ms, node.message)
 
 
 def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event]:
@@ -363,11 +360,12 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
         yield _node(node, "joined", now_ms, f"as {node.role.value}")
         return
     if known.state is not node.state:
-        yield _node(node, _state(node), node.since_ms or now_ms, node.message)
+        yield _node(node, state_in_words(node), node.since_ms or now_ms, node.message)
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
     for one in node.events:
-        if one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT) and one not in known.events:
+        is_news = one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT, SHUTTING_DOWN)
+        if is_news and one not in known.events:
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:
         yield _node(node, f"availability {node.availability.value}", now_ms)

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node import SHUTTING_DOWN, Node, NodeState
 from meshswarm.store.view import View
 
 
@@ -16,6 +16,13 @@ def node_name(view: View, node_id: NodeId | None) -> str | None:
 def is_restarting(node: Node) -> bool:
     """Return whether the node announced a restart, and may still return in time."""
     return node.restart_ms > 0 and node.state is not NodeState.DOWN
+
+
+def state_in_words(node: Node) -> str:
+    """Return the node's state, or what it has announced: a restart, or a shutdown of its host."""
+    if node.is_shutting_down and node.state is not NodeState.DOWN:
+        return "shut down" if node.restart_ms else SHUTTING_DOWN
+    return "restarting" if is_restarting(node) else node.state.value
 
 
 def instant(at_ms: int) -> str | None:

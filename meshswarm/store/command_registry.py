@@ -257,6 +257,7 @@ REGISTRY: Mapping[type, Row] = {
     transfer_commands.ReportTransfer: Row(
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
+    node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
     node_commands.AnnounceRestart: Row(
         agents.announce_restart,
         lambda c, view: (

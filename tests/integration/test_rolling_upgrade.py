@@ -1,5 +1,6 @@
 """A cluster of an earlier release is upgraded node by node, while it works."""
 
+import signal
 import sys
 import threading
 from collections.abc import Iterator
@@ -83,3 +84,27 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
         assert pids == {int(task["runtime_id"]) for task in dev.tasks("t_web")}
         assert all(is_alive(pid) for pid in pids)
         eventually(lambda: "meshswarm node join" in dev.run("cluster", "token", "create"))
+
+
+@pytest.mark.long
+def test_beside_managers_of_release_0_3_a_shutdown_is_a_restart(tmp_path: Path) -> None:
+    old = released(tmp_path / "old", COMMITS["0.3.0.dev0"])
+    release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
+
+    def use_release(hosts: Hosts) -> None:
+        hosts.wrapper = [sys.executable, "-m", "meshswarm"]
+
+    with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
+        dev, name = hosts.dev, NAMES[0]
+        dev.deploy(process_service(replicas=3))
+        pids = {task["runtime_id"] for task in dev.tasks("t_web")}
+        assert hosts.stop(name) == 0
+        hosts.settings, hosts.wrapper = PATIENT, []
+        hosts.start(name)
+        eventually(partial(is_back, dev, name))
+        upgraded = hosts.processes.pop(name)
+        upgraded.send_signal(signal.SIGPWR)
+        assert upgraded.wait(timeout=30) == 0
+        assert "the host shuts down, and its tasks stay" in hosts.log(name).read_text()
+        assert "restarting" in dev.run("node", "ls")
+        assert pids == {task["runtime_id"] for task in dev.tasks("t_web")}

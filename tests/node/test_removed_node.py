@@ -1,6 +1,7 @@
 """A node that the cluster has removed stops its tasks before it ends."""
 
 import socket
+from types import SimpleNamespace
 
 from meshswarm.node import lifecycle as node
 
@@ -20,7 +21,7 @@ async def test_systemd_waits_until_a_removed_node_has_stopped_its_tasks(tmp_path
         supervisor.bind(str(tmp_path / "notify"))
         supervisor.setblocking(False)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        await node._prepare_stop(None, agent, None, is_removed=True)
+        await node._prepare_stop(None, agent, None, SimpleNamespace(is_removed=True))
         name, _, value = supervisor.recv(100).decode().partition("=")
     assert name == "EXTEND_TIMEOUT_USEC"
     assert int(value) > 1_000_000 * agent.stopped_within_s > 0

@@ -26,7 +26,7 @@ CLIENTS = "clients"
 """The host where whoever drives the cluster is."""
 
 PORT = 4747
-STOP_S = 20.0
+STOP_S = 40.0
 LABEL = "io.meshswarm."
 
 

@@ -60,7 +60,8 @@ def _unanswered(addresses: Collection[str]) -> set[str]:
 
 def about_silence(outlook: Outlook) -> Iterator[str]:
     """Yield a sentence for each port on which nodes are silent that the managers hear."""
-    silent = [one for one in outlook.peers.values() if one.id in outlook.silent and not one.is_down]
+    heard = (one for one in outlook.peers.values() if not (one.is_down or one.is_away))
+    silent = [one for one in heard if one.id in outlook.silent]
     for port, is_encrypted in ((VXLAN_PORT, False), (TUNNEL_PORT, True)):
         names = sorted(one.name for one in silent if outlook.is_encrypted(one) == is_encrypted)
         if names:

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 
 from meshswarm import __version__
@@ -31,6 +32,17 @@ START_S = 30.0
 
 RETRY_S = 5.0
 """The pause after a start that failed."""
+
+SCOPED = (
+    "systemd-run",
+    "--scope",
+    "--quiet",
+    "--collect",
+    "--description=names and ports of a meshswarm node",
+    "--property=Before=meshswarm.service",
+)
+"""Runs a command outside the node's unit, where systemd would call it a left-over process. At a
+shutdown, the scope lasts until the node has ended."""
 
 _NO_ANSWER = (ConnectionError, FileNotFoundError, TimeoutError, codec.Undecodable)
 
@@ -120,8 +132,9 @@ class Netserver:
             directory.kill()
             descriptors = (stack.enter_context(directory.listen()).fileno(), first.fileno())
             arguments = (directory.path.parent, self._dns_port, *descriptors)
-            done = subprocess.run(
-                [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)],
+            command = [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
+            run = partial(
+                subprocess.run,
                 pass_fds=descriptors,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -132,6 +145,13 @@ class Netserver:
                 timeout=START_S,
                 check=True,
             )
+            done = None
+            if "NOTIFY_SOCKET" in os.environ and os.geteuid() == 0:  # systemd runs the node
+                try:
+                    done = run([*SCOPED, *command])
+                except (FileNotFoundError, subprocess.CalledProcessError) as error:
+                    log.warning("the netserver starts without a scope of its own: %s", error)
+            done = done or run(command)
             directory.note(int(done.stdout.split()[-1]), __version__)
 
 

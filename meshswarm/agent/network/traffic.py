@@ -164,6 +164,18 @@ class Traffic:
             await self.stream.confirm(outlook.routes.index)
             await self._await_answers(endpoint)
 
+    async def drain_host(self) -> None:
+        """Wait until all nodes know that this host shuts down, and until its tasks that others have
+        relieved have answered their open requests."""
+        await self._until(lambda: self._outlook is not None and self._outlook.me.is_away)
+        if (outlook := self._outlook) is None or not outlook.own:
+            return
+        await self.stream.confirm(outlook.routes.index)
+        async with asyncio.TaskGroup() as group:
+            for task in outlook.own:
+                if task not in chosen(outlook.endpoints[task.service_id]):
+                    group.create_task(self._await_answers(task), name="open requests")
+
     async def tell_answering(self, request: Request) -> Reply:
         """Return those of the services in the request whose tasks here have open requests."""
         endpoints, busy = self._outlook.endpoints if self._outlook else {}, []

@@ -17,8 +17,8 @@ from meshswarm.cli.contexts.files import (
     file_named,
 )
 from meshswarm.cli.contexts.line import context_of, line_in, line_of
-from meshswarm.cli.contexts.manager import is_node_file
 from meshswarm.cli.contexts.named import portable
+from meshswarm.cli.contexts.own_node import is_node_file
 from meshswarm.cli.terminal.complete import complete_context
 from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
 from meshswarm.cli.terminal.messages import say

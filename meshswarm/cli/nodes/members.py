@@ -12,7 +12,7 @@ from meshswarm.calls.status_request import ask_each
 from meshswarm.cli.cluster.status_tables import votes_of
 from meshswarm.cli.contexts.connection import ask, context_for
 from meshswarm.cli.contexts.known_managers import doubt_managers
-from meshswarm.cli.contexts.manager import is_node_file
+from meshswarm.cli.contexts.own_node import is_node_file
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
 from meshswarm.cli.terminal.messages import say

@@ -3,7 +3,7 @@
 from meshswarm.cli.terminal.output import Row
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import DesiredState, Task
-from meshswarm.reports.wording import instant, is_restarting, node_name
+from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.view import View
 
 
@@ -53,4 +53,4 @@ def _of_its_node(view: View, task: Task) -> str:
     is_silent = node is not None and node.state in (NodeState.SUSPECT, NodeState.DOWN)
     if node is None or not is_silent or not task.is_live:
         return ""
-    return f"its node is {'restarting' if is_restarting(node) else node.state.value}"
+    return f"its node is {state_in_words(node)}"

@@ -198,6 +198,8 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
 
 
 def _state(row: Row) -> str:
+    if row["shutting_down"] and row["state"] != "down":
+        return "shut down" if row["restarting"] else "shutting down"
     return "restarting" if row["restarting"] else str(row["state"])
 
 
@@ -232,6 +234,7 @@ def node_row(
         "role": node.role.value,
         "state": node.state.value,
         "restarting": is_restarting(node),
+        "shutting_down": node.is_shutting_down,
         "availability": node.availability.value,
         "runtimes": [runtime.value for runtime in node.description.runtimes],
         "leader": node.id == leader,

@@ -40,7 +40,7 @@ from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.members import RemoveMember
-from meshswarm.store.topics.nodes import AnnounceRestart, RecordNodeEvent
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, RecordNodeEvent
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices
@@ -419,7 +419,13 @@ def _check_agent(peer: Peer, command: Command) -> None:
     ):
         return
     if not isinstance(
-        command, RegisterNode | ReportTasks | AnnounceRestart | ClaimTransfer | ReportTransfer
+        command,
+        RegisterNode
+        | ReportTasks
+        | AnnounceRestart
+        | AnnounceShutdown
+        | ClaimTransfer
+        | ReportTransfer,
     ):
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)
     if command.node_id != peer.id:

@@ -234,6 +234,11 @@ def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Re
 
 def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     """Return the future of a task on a silent node, in a sentence."""
+    if node.is_shutting_down and node.state is NodeState.SUSPECT:
+        kept = waits_there(view, task)
+        return f"its host has shut down; it starts again with {node.name}" + (
+            f", because {kept}" if kept else ", unless another node takes it first"
+        )
     if node.restart_ms and node.state is NodeState.SUSPECT:
         return f"its node is restarting, {node.message}"
     spec = running_spec(view, task)

@@ -64,8 +64,20 @@ def _is_drained(view: View, task: Task) -> bool:
     return node is not None and node.availability is Availability.DRAIN
 
 
+def is_evacuated(view: View, task: Task) -> bool:
+    """Return whether the task's host shuts down, and nothing keeps the task there."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    if node is None or not node.is_shutting_down or not task.slot:
+        return False
+    service, slot = view.services.get(task.service_id), Slot(number=task.slot, tasks=(task,))
+    return service is not None and not service.spec.mode.is_job and not obstacle(view, slot)
+
+
 def is_misplaced(view: View, task: Task) -> bool:
-    """Return whether the task's node no longer meets its constraints, affinities or ties."""
+    """Return whether the task's host shuts down, or no longer meets its constraints, affinities or
+    ties."""
+    if is_evacuated(view, task):
+        return True
     return not meets_constraints(view, task) or is_left_behind(view, task) or is_apart(view, task)
 
 
@@ -150,13 +162,15 @@ class _MoveLimits:
 
         A slot that has two live tasks does not get a third one.
         """
-        if self._left < 1 or slot.surplus or obstacle(self._state.view, slot):
+        # A host that shuts down cannot wait for turns, and starting first takes no task away.
+        hurries = not self._stops_first and is_evacuated(self._state.view, task)
+        if (self._left < 1 and not hurries) or slot.surplus or obstacle(self._state.view, slot):
             return None
         is_misfit = is_misplaced(self._state.view, task)
         is_alone = runs_alone(self._service, self._state.view.spec_of(task).task)
         is_unasked = task.leaves and not is_misfit
         start_first = task.is_healthy and not is_alone and (is_unasked or not self._stops_first)
-        if start_first and self._left_beside < 1:
+        if start_first and self._left_beside < 1 and not hurries:
             return None  # checked first: the search for a node depends on what this pass has placed
         if is_misfit or _is_drained(self._state.view, task):
             if self._nowhere(task.revision):
@@ -329,6 +343,8 @@ def _tell_alone(view: View, service: Service) -> list[str]:
 
 def _because(view: View, task: Task) -> str:
     """Return why the task leaves its node, as a clause."""
+    if is_evacuated(view, task):
+        return ", which shuts down"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_left_behind(view, task):
         return f", which no longer runs {missing(view, task)}"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_apart(view, task):

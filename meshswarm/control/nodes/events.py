@@ -18,6 +18,9 @@ FORGOT = "forgot"
 RESTARTING = "restarting"
 """The event of a node that announced a restart and went silent."""
 
+SHUT_DOWN = "shut down"
+"""The event of a node that has ended because its host shuts down."""
+
 
 def node_events(view: View, commands: Sequence[Simple]) -> Iterator[RecordNodeEvent]:
     """Yield an event for each change of a node's state that is worth recording.
@@ -36,10 +39,10 @@ def node_events(view: View, commands: Sequence[Simple]) -> Iterator[RecordNodeEv
 def _event(node: Node, state: NodeState) -> str:
     """Return the event's name for the node's new state; empty if it is not worth recording."""
     if state is NodeState.SUSPECT:
-        return RESTARTING if node.restart_ms else ""
+        return (SHUT_DOWN if node.is_shutting_down else RESTARTING) if node.restart_ms else ""
     names = (one.event for one in reversed(node.events))
     last = next((name for name in names if name not in (DISK_LOW, DISK_OK)), "")
-    is_back = node.state is NodeState.DOWN or last == RESTARTING
+    is_back = node.state is NodeState.DOWN or last in (RESTARTING, SHUT_DOWN)
     return state.value if state is not NodeState.READY or is_back else ""
 
 

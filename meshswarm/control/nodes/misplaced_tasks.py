@@ -1,12 +1,12 @@
-"""Move tasks off nodes that no longer suit them: after a change of labels, or after a service that
-must run beside them has moved.
+"""Move tasks off nodes that no longer suit them: after a change of labels, when the host shuts
+down, or after a service that must run beside them has moved.
 
 They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
 """
 
 from collections.abc import Iterable
 
-from meshswarm.control.nodes.drain import meets_constraints
+from meshswarm.control.nodes.drain import is_evacuated, meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
 from meshswarm.control.ties.groups import all_groups, groups_in, is_apart, rejected_tasks, tasks_in
@@ -35,7 +35,7 @@ def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
 
 
 def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
-    """Return the tasks that may leave and whose node no longer meets their constraints."""
+    """Return the tasks that may leave and whose node shuts down or fails their constraints."""
     fits: dict[tuple[ServiceId, int, NodeId | None], bool] = {}
     found: list[TaskId] = []
     for task in tasks:
@@ -43,7 +43,7 @@ def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
             alike = task.service_id, task.revision, task.node_id
             if alike not in fits:
                 fits[alike] = meets_constraints(view, task)
-            if not fits[alike]:
+            if not fits[alike] or is_evacuated(view, task):
                 found.append(task.id)
     return found
 

@@ -113,6 +113,8 @@ def _restarts(silence: Silence) -> SetNodeState | None:
     """Return the state of a node that is restarting; None if its row says so already."""
     node, borne_s = silence.node, silence.borne_ms / 1_000
     message = f"back soon; its tasks are replaced after {borne_s:g} s of silence"
+    if node.is_shutting_down:
+        message = f"its host has shut down; it counts as down after {borne_s:g} s of silence"
     if (node.state, node.message) == (NodeState.SUSPECT, message):
         return None
     return SetNodeState(node_id=node.id, state=NodeState.SUSPECT, message=message)
@@ -130,7 +132,9 @@ def _down_or_held(
     if storm is None:
         message = f"nothing was heard from it for {silence.borne_ms / 1_000:g} s"
         if node.restart_ms:
-            message += ", since it announced a restart"
+            message += (
+                f", since it announced a {'shutdown' if node.is_shutting_down else 'restart'}"
+            )
         return SetNodeState(node_id=node.id, state=NodeState.DOWN, message=message)
     if storm.released == node.id:
         message = (

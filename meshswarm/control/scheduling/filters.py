@@ -73,10 +73,10 @@ def is_ready(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | Non
 
 
 def is_available(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:
-    """Refuse a node that a user has paused or drained."""
+    """Refuse a node that a user has paused or drained, or whose host shuts down."""
     match node.availability:
         case Availability.ACTIVE:
-            return None
+            return _is("shutting down") if node.is_shutting_down else None
         case Availability.PAUSE:
             return _is("paused")
         case Availability.DRAIN:

@@ -229,7 +229,8 @@ def _meeting_point(view: View, group: Group) -> NodeId | None:
 
 def _is_open(view: View, node_id: NodeId) -> bool:
     node = view.nodes[node_id]
-    return node.state is NodeState.READY and node.availability is Availability.ACTIVE
+    is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
+    return node.state is NodeState.READY and is_active
 
 
 def _running_on(view: View, name: str) -> set[NodeId]:

@@ -5,11 +5,11 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
-from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeState
+from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.task_rows import altered
-from meshswarm.store.topics.nodes import AnnounceRestart
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.transaction import Transaction
 
 Effects = tuple[tuple[str, str], ...]
@@ -66,6 +66,7 @@ def register_node(transaction: Transaction, command: RegisterNode) -> Effects:
         description=command.description,
         events=_events_after(present, command.description.low_disk, view.clock_ms),
         restart_ms=0 if command.incarnation > present.incarnation else present.restart_ms,
+        is_shutting_down=present.is_shutting_down and command.incarnation == present.incarnation,
     )
     if updated == view.nodes.get(command.node_id):
         return ((command.name, "unchanged"),)
@@ -82,13 +83,29 @@ def _events_after(node: Node, low_disk: str, now_ms: int) -> tuple[NodeEvent, ..
     return (*node.events, event)[-MAX_EVENTS:]
 
 
-def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effects:
-    """Record how long the node may be silent while it restarts."""
+def _announcer(transaction: Transaction, command: AnnounceRestart | AnnounceShutdown) -> Node:
     node = transaction.view.nodes.get(command.node_id)
     if node is None:
         raise NotFound(f"there is no node {command.node_id!r}")
     if command.incarnation != node.incarnation:
         raise Conflict(f"another process of node {node.name} has registered")
+    return node
+
+
+def announce_shutdown(transaction: Transaction, command: AnnounceShutdown) -> Effects:
+    """Record that the node's host shuts down. Its availability stays as the user has set it."""
+    node = _announcer(transaction, command)
+    if not node.is_shutting_down:
+        message = "it leaves the traffic, and its tasks without local data move"
+        event = NodeEvent(at_ms=transaction.view.clock_ms, event=SHUTTING_DOWN, message=message)
+        events = (*node.events, event)[-MAX_EVENTS:]
+        transaction.put_node(evolve(node, is_shutting_down=True, events=events))
+    return ((node.name, "shuts down"),)
+
+
+def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effects:
+    """Record how long the node may be silent while it restarts."""
+    node = _announcer(transaction, command)
     if not 0 < command.restart_ms <= MAX_RESTART_MS:
         raise Invalid(f"a restart may take up to {MAX_RESTART_MS} ms, not {command.restart_ms}")
     transaction.put_node(evolve(node, restart_ms=command.restart_ms))

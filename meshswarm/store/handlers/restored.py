@@ -66,5 +66,6 @@ def _gone(node: Node, names: Collection[str], now_ms: int) -> Node:
         since_ms=now_ms,
         held_since_ms=0,
         restart_ms=0,
+        is_shutting_down=False,
         events=(*node.events, NodeEvent(at_ms=now_ms, event="down", message=GONE))[-MAX_EVENTS:],
     )

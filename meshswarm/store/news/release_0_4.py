@@ -2,6 +2,7 @@
 
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
+from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout, UpdatePolicy
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import (
@@ -15,6 +16,7 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.images import NameImage
+from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.topics.volumes import BindPaths
@@ -36,6 +38,9 @@ NEWS |= News(
 )
 NEWS |= News(classes=frozenset({BindPaths}))
 NEWS |= News(members={AlertKind: frozenset({"CERTIFICATE"})})
+NEWS |= News(
+    classes=frozenset({AnnounceShutdown}), attributes={Node: frozenset({"is_shutting_down"})}
+)
 NEWS |= News(classes=frozenset({Owner, RecordOwners}), tables=frozenset({Table.OWNERS}))
 
 NEWS |= News(

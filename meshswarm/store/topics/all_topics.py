@@ -21,7 +21,12 @@ from meshswarm.store.topics.members import (
     SetMemberRole,
 )
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.nodes import (
+    AnnounceRestart,
+    AnnounceShutdown,
+    ForgetNode,
+    RecordNodeEvent,
+)
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
@@ -35,6 +40,7 @@ TopicCommand = (
     | TransferCommand
     | ForgetNode
     | AnnounceRestart
+    | AnnounceShutdown
     | RecordNodeEvent
     | ImportMembers
     | JoinCluster

@@ -1,5 +1,4 @@
-"""Define commands about nodes that are new in release 0.2. They belong to
-`store.commands.Simple`."""
+"""Define commands about nodes since release 0.2. They belong to `store.commands.Simple`."""
 
 from attrs import frozen
 
@@ -27,6 +26,17 @@ class AnnounceRestart:
     node_id: NodeId
     incarnation: int
     restart_ms: int
+
+
+@frozen(kw_only=True)
+class AnnounceShutdown:
+    """Record that a node's host shuts down in order. That holds until the node registers again.
+
+    Refused if a newer process of the node has registered.
+    """
+
+    node_id: NodeId
+    incarnation: int
 
 
 @frozen(kw_only=True)

@@ -141,3 +141,22 @@ async def test_a_failed_start_says_why_and_is_not_repeated_at_once(
         with pytest.raises(OSError, match=r"cannot start the netserver: .*No module named"):
             await netserver.serve(forwarding(free_port()))
     assert 1 == len(Directory(data_dir).log.read_text().splitlines())
+
+
+@pytest.mark.parametrize(
+    "ending", ['while [ "${1#--}" != "$1" ]; do shift; done; exec "$@"', "false"]
+)
+async def test_under_systemd_it_asks_for_a_scope_and_serves_also_without_one(
+    data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    program, asked = tmp_path / "systemd-run", tmp_path / "asked"
+    program.write_text(f'#!/bin/sh\necho "$@" > {asked}\n{ending}\n')
+    program.chmod(0o755)
+    monkeypatch.setattr(netserver_client, "SCOPED", (str(program), *netserver_client.SCOPED[1:]))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+    port = free_port()
+    with listening() as target:
+        assert {} == await Netserver(data_dir).serve(forwarding(port, target))
+        assert await leads(port, target)
+    assert {"--scope", "--property=Before=meshswarm.service"} <= set(asked.read_text().split())

@@ -298,6 +298,12 @@ def test_both_leave_a_drained_node_and_a_dead_one() -> None:
     assert {"vpn.1": "n2", "client.1": "n2"} == places(dead)
 
 
+def test_both_leave_a_host_that_shuts_down() -> None:
+    nodes = [evolve(N1, is_shutting_down=True), N2]
+    after = run(view(nodes, [VPN, CLIENT], [VPN_TASK, CLIENT_TASK]))
+    assert {"vpn.1": "n2", "client.1": "n2"} == places(after)
+
+
 def test_both_stay_where_no_other_node_takes_them() -> None:
     down = evolve(N1, state=NodeState.DOWN)
     vpn, client = VPN, follower(constraints=(SSD,))

@@ -9,12 +9,19 @@ from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.control.ties.groups import groups_in, obstacle
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.store.commands import PutStack, RemoveStack, ReportTasks, TaskReport
+from meshswarm.store.topics.nodes import AnnounceShutdown
 from tests.support.one_host import Hosts, docker_node, on, stack_of
 
 SUBNET = "networks: {default: {ipam: {config: [{subnet: 172.28.5.0/24}]}}}"
 WITH_VOLUME = f"{SUBNET}\nvolumes: {{data: {{}}}}"
 DB = "volumes: ['data:/data']"
 PROXY = "networks: {proxy: {external: true}}"
+
+
+def shut_down(hosts, name):
+    node = hosts.view.node_named(name)
+    hosts.propose(AnnounceShutdown(node_id=node.id, incarnation=node.incarnation))
+    hosts.settle()
 
 
 @pytest.fixture
@@ -46,7 +53,7 @@ def test_a_later_stack_joins_the_users_of_a_network_by_hand(hosts):
     assert hosts.where() == {"b"}
 
 
-@pytest.mark.parametrize("leave", [Hosts.drain, Hosts.lose])
+@pytest.mark.parametrize("leave", [Hosts.drain, Hosts.lose, shut_down])
 def test_a_group_without_data_leaves_a_node_together(hosts, leave):
     hosts.deploy(SUBNET, web="deploy: {replicas: 2}", db="", cache="")
     (first,) = hosts.where()
@@ -62,6 +69,13 @@ def test_a_group_stays_with_the_data_of_a_member(hosts, leave):
     leave(hosts, first)
     assert (hosts.where(), set(hosts.view.tasks)) == ({first}, tasks)
     assert "it runs with shop_db, since they are in the network" in hosts.why("shop_web")
+
+
+def test_a_group_stays_with_its_data_when_the_host_shuts_down(hosts):
+    hosts.deploy(WITH_VOLUME, web="", db=DB)
+    (first,), tasks = hosts.where(), set(hosts.view.tasks)
+    shut_down(hosts, first)
+    assert (hosts.where(), set(hosts.view.tasks)) == ({first}, tasks)
 
 
 def test_a_new_constraint_of_one_member_moves_the_others(hosts):

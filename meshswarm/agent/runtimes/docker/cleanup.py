@@ -21,6 +21,8 @@ class Sweeper:
     def __init__(self, sweeps: Mapping[str, Callable[[], Awaitable[None]]]) -> None:
         self._sweeps = sweeps
         self._nudge = asyncio.Event()
+        self._failures: dict[str, str] = {}
+        """The message of each sweep that failed in the last round."""
 
     async def run(self) -> None:
         """Sweep until cancelled."""
@@ -31,11 +33,19 @@ class Sweeper:
             except TimeoutError:
                 pass
             self._nudge.clear()
-            for what, sweep in self._sweeps.items():
-                try:
-                    await sweep()
-                except RuntimeFailure as failure:  # tried again in the next round
+            await self.sweep()
+
+    async def sweep(self) -> None:
+        """Make one round. A failure is logged once, however many sweeps and rounds it hits."""
+        failures: dict[str, str] = {}
+        for what, sweep in self._sweeps.items():
+            try:
+                await sweep()
+            except RuntimeFailure as failure:  # tried again in the next round
+                if failure.message not in (*failures.values(), *self._failures.values()):
                     log.warning("cannot clear %s away: %s", what, failure.message)
+                failures[what] = failure.message
+        self._failures = failures
 
     def look_soon(self) -> None:
         """Sweep soon, since a removed container may have left something behind."""

@@ -37,8 +37,10 @@ SCOPED = (
     "--description=processes of a meshswarm node",
     "--property=Delegate=yes",
     "--property=TasksMax=infinity",
+    "--property=Before=meshswarm.service",
 )
-"""Runs a command in a new scope, which the command may divide."""
+"""Runs a command in a new scope, which the command may divide. A shutdown stops units in the
+reverse of their order, so the scope lasts until the node has ended."""
 
 DESCRIPTORS = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """The limit of open files with which this process started. Tasks get the same."""

@@ -20,7 +20,7 @@ from meshswarm.api.dashboard.models.words import (
 )
 from meshswarm.errors import NO_QUORUM
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
-from meshswarm.reports.wording import is_restarting
+from meshswarm.reports.wording import state_in_words
 
 MAX_IN_RAIL = 8
 
@@ -76,8 +76,8 @@ def host_of(scene: Scene, node: Node) -> Host:
 def _state(quorum: Quorum, node: Node, *, has_tasks: bool) -> tuple[Tone, str]:
     if quorum.is_lost and node.name in quorum.unreached:
         return Tone.DOWN, "unreachable"  # without a leader, nobody marks it as down
-    if is_restarting(node):
-        return Tone.MOVE, "restarting"
+    if (announced := state_in_words(node)) != node.state.value:
+        return Tone.MOVE, announced
     if node.state in _STATES:
         return _STATES[node.state]
     if node.description.low_disk:

@@ -109,7 +109,8 @@ def _trouble(view: View, slot: Slot) -> tuple[Tone, Reason, str, int] | None:
     live, dead = slot.live, slot.dead
     if live is not None and (node := silent_node(view, live)) is not None:
         if is_restarting(node):
-            return Tone.MOVE, Reason.NODE_DOWN, f"{node.name} restarts", node.since_ms
+            verb = "has shut down" if node.is_shutting_down else "restarts"
+            return Tone.MOVE, Reason.NODE_DOWN, f"{node.name} {verb}", node.since_ms
         state = "down" if node.state is NodeState.DOWN else "silent"
         return Tone.WARN, Reason.NODE_DOWN, f"{node.name} is {state}", node.since_ms
     if live is not None and live.status.reason in TROUBLES:

@@ -1,0 +1,123 @@
+"""Tell a shutdown of the host from a restart of the node, and empty the host before it goes."""
+
+import asyncio
+import logging
+import subprocess
+
+from meshswarm.agent.agent import Agent
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.control.nodes.shutdown import awaited_tasks
+from meshswarm.errors import MeshswarmError
+from meshswarm.formats import codec
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import NODES, Lane
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.node import systemd
+from meshswarm.node.role import RoleWatch
+from meshswarm.settings import Settings
+
+log = logging.getLogger("meshswarm.node")
+
+ASK_S = 2.0
+"""How long the init system may take to answer."""
+
+ANSWER_S = 6.0
+"""How long the cluster may fail to answer. That is enough for an election; then the host goes."""
+
+HAND_OVER_S = 2.0
+"""How long a leader waits for a new leader before it goes on with the shutdown."""
+
+SPARE_S = 25.0
+"""The time that systemd leaves the node beyond `shutdown_ms`, for the steps before and after."""
+
+LOOK_S = 0.25
+
+AWAITED = "session.awaited"
+"""The call with which a node asks for the names of the tasks that delay its shutdown."""
+
+MAX_NAMED = 10
+
+_SIGNS = {("systemctl", "is-system-running"): {"stopping"}, ("runlevel",): {"0", "6"}}
+"""Commands of init systems, and the last words that they print during a shutdown."""
+
+
+def host_shuts_down() -> bool:
+    """Return whether the init system says that the host is shutting down. Blocks."""
+    for command, words in _SIGNS.items():
+        try:  # `systemctl` fails in every state but `running`
+            done = subprocess.run(
+                command, capture_output=True, text=True, timeout=ASK_S, check=False
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            log.debug("%s does not say whether the host shuts down: %s", command[0], error)
+        else:
+            if words.intersection(done.stdout.split()[-1:]):
+                return True
+    return False
+
+
+def serve_shutdowns(manager: ManagerNode, endpoint: Endpoint) -> None:
+    """Let the manager answer `AWAITED`. It does so only while it has a majority."""
+
+    async def tell(request: Request) -> Reply:
+        return Reply(awaited_tasks(await manager.proposals.read(), request.peer.id)[:MAX_NAMED])
+
+    endpoint.on_call(AWAITED, tell, roles=NODES)
+
+
+async def empty_if_shutdown(
+    settings: Settings, agent: Agent, manager: ManagerNode | None, roles: RoleWatch
+) -> bool:
+    """Empty the host if it shuts down, and return whether the cluster knows of that."""
+    limit_s = settings.liveness.shutdown_ms / 1_000
+    if not (limit_s and roles.is_asked_to_stop):
+        return False
+    if not (roles.is_shutdown or await asyncio.to_thread(host_shuts_down)):
+        return False
+    systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
+    if manager is not None:
+        await manager.leave_leadership(HAND_OVER_S)
+    return await _empty_host(agent, limit_s)
+
+
+async def _empty_host(agent: Agent, limit_s: float) -> bool:
+    """Announce the shutdown, and wait up to `limit_s` until traffic and tasks have left.
+
+    Returns False if the cluster did not record the shutdown: it has no majority, or a manager of an
+    earlier release.
+    """
+    try:
+        async with asyncio.timeout(min(limit_s, ANSWER_S)):
+            await agent.session.announce_shutdown()
+    except (TimeoutError, MeshswarmError) as error:
+        log.warning("the host shuts down, and its tasks stay: %s", str(error) or "no answer")
+        return False
+    log.info("the host shuts down: waiting up to %g s for its tasks to move", limit_s)
+    try:
+        async with asyncio.timeout(limit_s):
+            await _await_tasks(agent)
+            if agent.traffic is not None:
+                await agent.traffic.drain_host()
+    except TimeoutError:
+        log.warning("the host shuts down although not all tasks have moved")
+    return True
+
+
+async def _await_tasks(agent: Agent) -> None:
+    """Wait until no task is awaited. Raises `TimeoutError` if the cluster stops answering."""
+    clock = asyncio.get_running_loop().time
+    logged: list[str] = []
+    async with asyncio.timeout(ANSWER_S) as silence:
+        while True:
+            try:
+                reply = await agent.session.link.call(Lane.DATA, AWAITED, timeout_s=ANSWER_S)
+                names = codec.structure(reply.body, list[str])
+            except MeshswarmError as error:
+                log.debug("no manager says which tasks still move: %s", error.message)
+            else:
+                if not names:
+                    return
+                silence.reschedule(clock() + ANSWER_S)
+                if names != logged:
+                    log.info("waiting for tasks=%s", ",".join(logged := names))
+            await asyncio.sleep(LOOK_S)

@@ -1,0 +1,155 @@
+"""A host that shuts down leaves the traffic, and gives away the tasks that have no data on it."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.control.explain.why import while_silent
+from meshswarm.control.nodes.drain import tell_leaving
+from meshswarm.control.nodes.events import node_events
+from meshswarm.control.nodes.shutdown import awaited_tasks
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.model.network import Port
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, Service
+from meshswarm.model.task import DesiredState, Health, TaskState
+from meshswarm.network.traffic_report import endpoint_reports
+from meshswarm.reports.event_history import node_past
+from meshswarm.reports.wording import state_in_words
+from meshswarm.store.commands import CreateTask, RegisterNode, SetDesired
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
+from meshswarm.store.versions import Behind, known_to
+from meshswarm.store.view import View
+from tests.control.volumes.test_homes import database, held
+from tests.support.builders import NOW_MS, commit, node, service, task, view
+from tests.support.deciding import carried_out, decided, of_kind
+
+N1, N2 = node("n1"), node("n2")
+START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
+PORTS = (Port(published=8080, target=80, is_ingress=True),)
+
+
+def shutting_down(before: View, one: Node = N1) -> View:
+    return commit(before, AnnounceShutdown(node_id=one.id, incarnation=one.incarnation)).view
+
+
+def returned(before: View) -> View:
+    command = RegisterNode(
+        node_id=N1.id,
+        name=N1.name,
+        role=N1.role,
+        address=N1.address,
+        labels={},
+        incarnation=N1.incarnation + 1,
+        description=N1.description,
+    )
+    return commit(before, command).view
+
+
+def passed(before: View) -> View:
+    return carried_out(before, decided(before))
+
+
+def test_all_replicas_start_elsewhere_at_once_and_the_old_ones_run_on() -> None:
+    web = service("web", replicas=3, update=START_FIRST)
+    before = shutting_down(view([N1, N2], [web], [task(web, slot, N1) for slot in (1, 2, 3)]))
+    decision = decided(before)
+    assert 3 * [N2.id] == [one.node_id for one in of_kind(decision, CreateTask)]
+    assert [] == of_kind(decision, SetDesired)
+    moving = carried_out(before, decision)
+    assert () == decided(moving).commands
+    assert ["web.1", "web.2", "web.3"] == awaited_tasks(before, N1.id)
+    assert ["web.1", "web.2", "web.3"] == awaited_tasks(moving, N1.id)
+    assert tell_leaving(moving, web, NOW_MS)[0].startswith("web.1 is to leave n1, which shuts down")
+
+
+def test_a_service_that_stops_first_never_runs_twice_and_moves_in_turns() -> None:
+    web = service("web", replicas=2)
+    decision = decided(shutting_down(view([N1, N2], [web], [task(web, 1, N1), task(web, 2, N1)])))
+    assert ["web-1"] == [one.task_id for one in of_kind(decision, SetDesired)]
+    assert [DesiredState.READY] == [one.desired for one in of_kind(decision, CreateTask)]
+
+
+@pytest.mark.parametrize(
+    "staying",
+    [
+        database(),
+        service("once", restart=RestartPolicy(condition=RestartCondition.NONE)),
+        service("each", mode=Mode.GLOBAL),
+    ],
+)
+def test_tasks_that_cannot_move_stay_and_are_not_awaited(staying: Service) -> None:
+    slot = 0 if staying.spec.mode.is_global else 1
+    one = task(staying, slot, N1)
+    after = passed(shutting_down(view([N1, N2], [staying], [one], held_volumes=[held()])))
+    assert one == after.tasks[one.id]
+    assert [] == awaited_tasks(after, N1.id)
+
+
+def test_hosts_that_shut_down_together_do_not_wait_for_each_other() -> None:
+    web = service("web", replicas=2, update=START_FIRST)
+    first = passed(shutting_down(view([N1, N2], [web], [task(web, 1, N1), task(web, 2, N2)])))
+    both = passed(shutting_down(first, N2))
+    [successor] = (one for one in both.tasks_on(N2.id) if one.slot == 1)
+    assert not successor.is_live
+    assert ([], ["web.1"]) == (awaited_tasks(both, N1.id), awaited_tasks(both, N2.id))
+    assert all(both.tasks[one].is_live for one in ("web-1", "web-2"))
+
+
+def test_a_task_that_found_no_other_host_stays_once_its_host_is_back() -> None:
+    web = service("web", update=START_FIRST)
+    away = passed(shutting_down(view([N1], [web], [task(web, 1, N1)])))
+    assert [(True, False)] == [(t.is_live, t.leaves) for t in passed(returned(away)).tasks.values()]
+
+
+@pytest.mark.parametrize("availability", Availability)
+def test_the_return_ends_the_shutdown_and_keeps_the_availability(
+    availability: Availability,
+) -> None:
+    away = shutting_down(view([evolve(N1, availability=availability)]))
+    back = returned(away)
+    rows = [one.nodes[N1.id] for one in (away, back)]
+    assert [True, False] == [row.is_shutting_down for row in rows]
+    assert {availability} == {row.availability for row in rows}
+    late = commit(back, AnnounceShutdown(node_id=N1.id, incarnation=N1.incarnation))
+    assert isinstance(late.outcome.error, Conflict)
+
+
+def test_a_host_that_has_shut_down_is_waited_for_and_says_so() -> None:
+    db = database()
+    going = shutting_down(view([N1, N2], [db], [task(db, 1, N1)], held_volumes=[held()]))
+    end = AnnounceRestart(node_id=N1.id, incarnation=N1.incarnation, restart_ms=300_000)
+    ended = commit(going, end).view
+    decision = decided(ended, silent={"n1": 200_000})
+    assert ["shut down"] == [one.event for one in node_events(ended, decision.commands)]
+    off = carried_out(ended, decision)
+    row = off.nodes[N1.id]
+    assert (NodeState.SUSPECT, "shut down") == (row.state, state_in_words(row))
+    assert ["shutting down", "shut down"] == [one.event for one in node_past(row)]
+    assert while_silent(off, row, off.tasks["db-1"], NOW_MS) == (
+        "its host has shut down; it starts again with n1, because its volume data is there"
+    )
+
+
+@pytest.mark.parametrize(
+    ("state", "health", "serving"),
+    [
+        (TaskState.STARTING, Health.NONE, "old"),
+        (TaskState.RUNNING, Health.STARTING, "old"),
+        (TaskState.RUNNING, Health.HEALTHY, "new"),
+    ],
+)
+def test_the_host_gets_traffic_only_until_another_task_is_ready(
+    state: TaskState, health: Health, serving: str
+) -> None:
+    web = service("web", ports=PORTS)
+    old = task(web, 1, N1, id="old", health=Health.HEALTHY)
+    new = task(web, 1, N2, state, id="new", health=health)
+    reports = endpoint_reports(shutting_down(view([N1, N2], [web], [old, new])), web.id)
+    assert [serving] == [one.task_id for one in reports if one.gets_traffic]
+
+
+def test_a_shutdown_is_not_recorded_while_a_manager_runs_the_release_before() -> None:
+    command = AnnounceShutdown(node_id=N1.id, incarnation=1)
+    with pytest.raises(Unavailable, match="n2 still runs"):
+        known_to(command, Behind(name="n2", version="0.3.0"))

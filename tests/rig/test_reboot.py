@@ -1,0 +1,125 @@
+"""Requests are counted while hosts shut down in systemd's order: node, engine, power."""
+
+import logging
+import os
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.rig.test_hosts import NAMES, PATIENT, PORT, SERVICE, Visitors, leader, states, web
+from tests.support.dev import Dev, eventually
+from tests.support.docker_engine import IMAGE
+from tools.rig.fleet import Fleet, fleet
+
+pytestmark = pytest.mark.engines
+
+log = logging.getLogger(__name__)
+
+PUBLISHED = f'    ports: ["{PORT}:80"]\n'
+CHECKED = '    healthcheck: {test: ["CMD", "wget", "-qO-", "http://127.0.0.1/"], interval: 1s}\n'
+ALL_READY = dict.fromkeys(NAMES, "ready")
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    """Hosts whose `systemctl` says that they are shutting down."""
+    programs: Path = tmp_path_factory.mktemp("bin")
+    (programs / "systemctl").write_text("#!/bin/sh\necho stopping; exit 1\n")
+    (programs / "systemctl").chmod(0o755)
+    with fleet(*NAMES, environment=PATIENT | {"PATH": f"{programs}:{os.environ['PATH']}"}) as made:
+        eventually(lambda: states(Dev(made.folder)) == ALL_READY)
+        yield made
+
+
+@pytest.fixture
+def dev(hosts: Fleet) -> Iterator[Dev]:
+    dev = Dev(hosts.folder)
+    yield dev
+    dev.run("stack", "rm", "t")
+    eventually(lambda: not hosts.running(SERVICE))
+
+
+def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
+    """Reboot the host while the others get requests. None is repeated, and none may fail."""
+    addresses = [hosts.rig.address(name) for name in NAMES if name != host]
+    with Visitors(addresses, tries=1).visiting() as first:
+        eventually(lambda: len(first.pages) > 30)
+    with Visitors(addresses, tries=1, pause_s=0.02).visiting() as visitors:
+        began_s = time.monotonic()
+        assert hosts.stop_node(host) == 0
+        took_s = time.monotonic() - began_s
+        hosts.engines[host].stop()
+        hosts.crash(host)
+        seen = len(visitors.pages)
+        eventually(lambda: len(visitors.pages) > seen + 200 or bool(visitors.failed))
+        listed = dev.run("node", "ls")
+        hosts.boot(host)
+        eventually(lambda: states(dev) == ALL_READY)
+    log.info("answers=%d failed=%d stop=%.1fs", len(visitors.pages), len(visitors.failed), took_s)
+    assert [] == visitors.failed
+    assert "shut down" in listed
+    assert "gets no answer" not in listed
+
+
+@pytest.mark.long
+def test_the_leader_reboots_with_a_replica_on_each_host(hosts: Fleet, dev: Dev) -> None:
+    dev.deploy(web(3, more=PUBLISHED + CHECKED))
+    host = leader(dev)
+    reboot_among_visitors(hosts, dev, host)
+    assert [host != one.host for one in hosts.running(SERVICE)] == 3 * [True]
+    assert "shutting down" in dev.run("events", "--since", "10m")
+
+
+@pytest.mark.parametrize(
+    "check",
+    [pytest.param(CHECKED, id="checked"), pytest.param("", id="unchecked", marks=pytest.mark.long)],
+)
+def test_a_single_replica_serves_until_its_slow_successor_does(
+    hosts: Fleet, dev: Dev, check: str
+) -> None:
+    dev.deploy(web(1, "late; sleep 2; echo one", PUBLISHED + check))
+    [before] = hosts.running(SERVICE)
+    reboot_among_visitors(hosts, dev, before.host)
+
+
+@pytest.mark.long
+def test_global_tasks_leave_the_traffic_and_data_stays(hosts: Fleet, dev: Dev) -> None:
+    db = f"""
+  db: {{image: {IMAGE}, command: sleep 1000, stop_signal: SIGKILL, volumes: ["data:/data"]}}
+volumes: {{data: }}
+"""
+    dev.deploy(web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global") + db)
+    [before] = hosts.running("t_db")
+    reboot_among_visitors(hosts, dev, before.host)
+    eventually(lambda: [one.host for one in hosts.running("t_db")] == [before.host])
+    eventually(lambda: len(hosts.running(SERVICE)) == len(NAMES))
+
+
+@pytest.mark.long
+def test_all_hosts_shut_down_together(hosts: Fleet, dev: Dev) -> None:
+    dev.deploy(web(3, more=PUBLISHED + CHECKED))
+    began_s = time.monotonic()
+    with ThreadPoolExecutor() as threads:
+        assert [0, 0, 0] == list(threads.map(hosts.stop_node, NAMES))
+    log.info("stop=%.1fs", time.monotonic() - began_s)
+    for name in NAMES:
+        hosts.crash(name)
+    hosts.boot(*NAMES)
+    eventually(lambda: states(dev) == ALL_READY and len(hosts.running(SERVICE)) == len(NAMES))
+    assert not any(row["shutting_down"] for row in dev.rows("node", "ls"))
+
+
+@pytest.mark.long
+def test_a_host_goes_down_without_a_majority(hosts: Fleet, dev: Dev) -> None:
+    dev.deploy(web(3, more=PUBLISHED + CHECKED))
+    for name in NAMES[1:]:
+        hosts.kill_node(name)
+    began_s = time.monotonic()
+    assert hosts.stop_node(NAMES[0]) == 0
+    log.info("stop=%.1fs", time.monotonic() - began_s)
+    for name in NAMES:
+        hosts.start_node(name)
+    eventually(lambda: states(dev) == ALL_READY)
