@@ -88,7 +88,7 @@ class Agent:
         wrapping: DataKey | None = None,
         network: NetworkSettings | None = None,
     ) -> None:
-        host = self._host = surroundings or Surroundings()
+        host = self.host = surroundings or Surroundings()
         self._lockable: LockableKeys | None = None
         self._is_locked: bool | None = None
         self._has_roster = asyncio.Event()
@@ -267,6 +267,9 @@ class Agent:
 
     def _assigned(self, change: AssignmentChange) -> None:
         self.supervisor.assign(change)
+        sets = self.supervisor.volume_sets
+        if sets is not None and (change.full or change.volume_sets is not None):
+            sets.take(change.volume_sets or ())
 
     def _probed(self, task_id: TaskId, said: Probed) -> None:
         self.supervisor.probed(task_id, said)
@@ -274,7 +277,7 @@ class Agent:
     async def _describe(self) -> NodeDescription:
         ways = [await self.endpoint.resolved(way, RESOLVE_TIMEOUT_S) for way in self._ways]
         found = [way for way in ways if way is not None]
-        facts = await self._host.describe(self.runtimes.values(), self.settings.devices, found)
+        facts = await self.host.describe(self.runtimes.values(), self.settings.devices, found)
         if self.traffic is not None:
             facts = evolve(facts, wire=await self.traffic.wire(facts.addresses))
         for described in self.describers:

@@ -172,16 +172,21 @@ def after(record: TaskRecord, step: Step, result: Held | Failure | None, now_ms:
 # --- decisions ----------------------------------------------------------------------------------
 
 
-def next_step(record: TaskRecord, records: Records, now_ms: int, alone_ms: int = 0) -> Step:
+def next_step(
+    record: TaskRecord, records: Records, now_ms: int, alone_ms: int = 0, held_back: str = ""
+) -> Step:
     """Return the one thing to do now for this task. `records` are all records of the node.
 
-    `alone_ms` is how long no manager has known of this node (`lease`).
+    `alone_ms` is how long no manager has known of this node (`lease`). `held_back` says why the
+    task's volumes may not be used yet.
     """
     is_unclaimed = record.assignment is None and not record.confirmed
     left_ms = _until_fenced_ms(record, alone_ms)
     if left_ms is not None and left_ms <= 0:
         return _fence(record, now_ms)
     step = _unclaimed(record, now_ms) if is_unclaimed else _next_step(record, records, now_ms)
+    if held_back and isinstance(step, Prepare | Start):
+        step = start_steps.wait_for_volumes(record, held_back)
     if left_ms is None:
         return step
     if not isinstance(step, Wait):

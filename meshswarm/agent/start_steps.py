@@ -74,6 +74,12 @@ def _prepare(record: TaskRecord, records: Records, now_ms: int) -> Step:
     return _place(record) or Prepare(assignment=record.assignment)
 
 
+def wait_for_volumes(record: TaskRecord, why: str) -> Step:
+    """Return the step of a task that could be prepared or started but for its volumes."""
+    status = evolve(record.status, reason=Reason.VOLUME_TRANSFER, message=statuses.message_of(why))
+    return Wait() if status == record.status else Report(status=status)
+
+
 def fetched(record: TaskRecord, now_ms: int) -> TaskStatus:
     """Return the status of a task whose images and files are on this node."""
     if record.status.state >= TaskState.READY:

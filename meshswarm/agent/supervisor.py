@@ -46,6 +46,7 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.agent.volume_slots import places_of
+from meshswarm.agent.volumes.sets import VolumeSets, task_lease_age_ms, why_held_back
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
@@ -107,6 +108,8 @@ class Supervisor:
         self._performer = StepRunner(runtimes, files, traffic)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
+        self.volume_sets: VolumeSets | None = None
+        """The part that keeps the node's volume sets. Without it, no task of a set starts."""
         self._on_record = on_record
         self._records: dict[TaskId, TaskRecord] = memory.load()
         self._slots = Slots()
@@ -144,6 +147,15 @@ class Supervisor:
     def has_leases(self) -> bool:
         """Return whether a task has `stop_after`."""
         return bool(self._slots.leased)
+
+    def alone_ms(self, record: TaskRecord | None = None) -> int:
+        """Return how long the lease of a task, or that of the node, has not been renewed."""
+        return task_lease_age_ms(self.volume_sets, record, self._alone_ms())
+
+    def look_at_leased(self) -> None:
+        """Let the tasks with `stop_after` decide again, since their volume sets have changed."""
+        for task_id in sorted(self._slots.leased):
+            self._nudge(task_id)
 
     def entry_records(self) -> Records:
         """Return the records of the HTTP entry's tasks."""
@@ -361,7 +373,8 @@ class Supervisor:
                 await self._files.drop(task_id)
                 attended.has_files = False
             beside = self._slots.beside(record, self._records)
-            step = plan.next_step(record, beside, self._now_ms(), self._alone_ms())
+            held_back = why_held_back(self.volume_sets, record)
+            step = plan.next_step(record, beside, self._now_ms(), self.alone_ms(record), held_back)
             match step:
                 case Wait(until_ms=until_ms):
                     await self._sleep(attended.nudge, until_ms)

@@ -119,7 +119,7 @@ class ChangeFeed:
         for watch in self._watches:
             if not watch.tables.isdisjoint(tables):
                 watch.tell(changed)
-        is_of_data = not tables.isdisjoint((Table.SERVICES, Table.HELD_VOLUMES))
+        is_of_data = not tables.isdisjoint((Table.SERVICES, Table.HELD_VOLUMES, Table.VOLUME_SETS))
         if changed is None or (is_of_data and concerns_all_nodes(before, view, changed)):
             for watches in self._by_node.values():
                 for watch in watches:

@@ -1,9 +1,9 @@
 """Decide what the leader changes in the cluster.
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
-of a pass: `owners` and `volumes` (which only record), `nodes` and `jobs`; then for each service
-`services` (with `rollouts`), `scheduling` and `services.reaper`; then an explanation for each
-waiting task; finally the outcomes of `stack_revisions`.
+of a pass: `owners` and `volumes` (which only record), `nodes`, `standby` and `jobs`; then for each
+service `services` (with `rollouts`), `scheduling` and `services.reaper`; then an explanation for
+each waiting task; finally the nodes of `standby` copies, and the outcomes of `stack_revisions`.
 
 *Invariants:*
 

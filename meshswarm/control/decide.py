@@ -19,6 +19,9 @@ from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
+from meshswarm.control.standby.shapes import shape_sets
+from meshswarm.control.standby.standbys import choose_standbys
+from meshswarm.control.standby.takeovers import drive_takeovers
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
@@ -109,6 +112,8 @@ def _decided(
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
+    drive_takeovers(state, judged.silent_ms, liveness, policy)
+    shape_sets(state)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     changed = None if dirty is None else dirty | state.changed
     move_misfits(state, changed)
@@ -124,6 +129,8 @@ def _decided(
     # The nodes' free resources are final only now.
     waiting = _services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
+    shape_sets(state)  # again, for the tasks that have just got a node
+    choose_standbys(state)
     settle_revisions(state)
     return Decision(
         commands=tuple(state.commands),
@@ -218,6 +225,7 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
                 may_fit |= transfer is None or not transfer.phase.is_open
     found |= _services_ordered_by(view, found, placed) | _services_stalled(view)
     may_fit |= _moves_groups(view, changed, placed)
+    may_fit |= any(table is Table.VOLUME_SETS for table, _ in changed)
     waiting = _services_waiting(view)
     if may_fit or claims_change:
         found |= waiting | _services_staying(view)

@@ -9,6 +9,7 @@ from meshswarm.ids import NodeId, Version
 from meshswarm.model.network import Wire
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.volume_set import PoolFacts
 
 ARCHITECTURES: Mapping[str, str] = {
     "x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386",
@@ -81,6 +82,13 @@ class NodeDescription:
     images."""
     images: tuple[str, ...] = ()
     """While `low_disk` is set, the names and digests of the images that the node has."""
+    volume_pool: PoolFacts | None = None
+    """The node's storage for volumes with a standby; None for a node of an earlier release."""
+
+    @property
+    def keeps_sets(self) -> bool:
+        """Return whether the node can own volume sets, and be their standby."""
+        return self.volume_pool is not None and not self.volume_pool.obstacle
 
 
 @frozen(kw_only=True)

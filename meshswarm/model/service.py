@@ -18,6 +18,7 @@ from meshswarm.model.resources import DeviceRequest, Resources
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.volume import LostNode, Mount
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_set import StandbyPolicy
 
 
 class RuntimeKind(Enum):
@@ -277,6 +278,8 @@ class ServiceSpec:
     one stops first."""
     on_lost_node: LostNode = LostNode.WAIT
     """The rule for a slot whose volumes are on a node that is down."""
+    standby: StandbyPolicy | None = None
+    """The copies of its volumes that other nodes keep; None for no copies."""
     endpoint_mode: EndpointMode = EndpointMode.VIP
     backup: BackupSpec | None = None
     """The backup of a volume that a job's run makes, in place of running tasks."""

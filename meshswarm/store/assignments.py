@@ -8,17 +8,20 @@ from attrs import evolve, frozen
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import fenced
+from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.commands import RegisterNode
+from meshswarm.store.lookups.volume_sets import members_of, set_of, sorted_sets
 from meshswarm.store.lookups.volumes import kept_for, running_spec
 from meshswarm.store.view import Key, Table, View, task_order
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
 
-_Sent = tuple[DesiredState, int, float | None, tuple[str, ...]]
+_Sent = tuple[DesiredState, int, float | None, tuple[str, ...], str]
 
 
 @frozen(kw_only=True)
@@ -36,6 +39,17 @@ class Assignment:
     spec: TaskSpec
     kept_volumes: tuple[str, ...] = ()
     """Volumes and paths that have held data on this node. The task waits if one of them is gone."""
+    volume_set: str = ""
+    """The set that has volumes of the task. The task starts only while this node owns the set."""
+
+
+@frozen(kw_only=True)
+class SetAssignment:
+    """A volume set that a node owns, is a standby of, or has yet to remove."""
+
+    row: VolumeSet
+    images: tuple[NeededImage, ...] = ()
+    """The images that a standby needs for a takeover."""
 
 
 @frozen(kw_only=True)
@@ -51,6 +65,8 @@ class AssignmentChange:
     """The log index of the state from which this change was made."""
     upserts: tuple[Assignment, ...] = ()
     removed: tuple[TaskId, ...] = ()
+    volume_sets: tuple[SetAssignment, ...] | None = None
+    """All sets of the node; None if they are as before, which in a `full` change means none."""
 
 
 def assignments_of(view: View, node_id: NodeId) -> dict[TaskId, Assignment]:
@@ -74,6 +90,7 @@ class SentAssignments:
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
         self._sent: dict[TaskId, _Sent] = {}
+        self._sets: tuple[SetAssignment, ...] = ()
 
     def all(self, view: View) -> AssignmentChange:
         """Return all assignments, as the first message of a session."""
@@ -85,11 +102,13 @@ class SentAssignments:
         `keys` are the rows that differ in the later view; None if any row may differ.
         """
         change = _joined(list(self.next_in_parts(view, keys)))
-        return change if change.upserts or change.removed else None
+        is_empty = not change.upserts and not change.removed and change.volume_sets is None
+        return None if is_empty else change
 
     def all_in_parts(self, view: View) -> Iterator[AssignmentChange]:
         """Yield all assignments in parts of at most `PART` tasks."""
         self._sent.clear()
+        self._sets = ()
         own = view.tasks_by_node.get(self._node_id, ())
         ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
         yield from self._parts(view, ordered, full=True)
@@ -108,7 +127,11 @@ class SentAssignments:
         self, view: View, task_ids: Sequence[TaskId], *, full: bool
     ) -> Iterator[AssignmentChange]:
         """Yield the changes of these tasks, in at least one part."""
-        for start in range(0, len(task_ids) or 1, PART):
+        sets = _sets_of(view, self._node_id)
+        first = self._part(view, task_ids[:PART], full=full)
+        yield first if sets == self._sets else evolve(first, volume_sets=sets)
+        self._sets = sets
+        for start in range(PART, len(task_ids), PART):
             yield self._part(view, task_ids[start : start + PART], full=full)
 
     def _part(self, view: View, task_ids: Iterable[TaskId], *, full: bool) -> AssignmentChange:
@@ -144,16 +167,19 @@ class Encoder:
         self._full, self._index = False, Index(0)
         self._upserts: list[bytes] = []
         self._removed: list[bytes] = []
+        self._sets: list[bytes] | None = None
 
     def add(self, part: AssignmentChange) -> None:
         """Encode the next part."""
         self._full, self._index = part.full, part.index
         self._upserts += map(_encoded, part.upserts)
         self._removed += map(_encoded, part.removed)
+        if part.volume_sets is not None:
+            self._sets = list(map(_encoded, part.volume_sets))
 
     def whole(self) -> bytes:
         """Return the encoded change, or no bytes if it is empty."""
-        if not (self._full or self._upserts or self._removed):
+        if not (self._full or self._upserts or self._removed or self._sets is not None):
             return b""
         fields = {
             "full": _encoded(self._full),
@@ -161,6 +187,8 @@ class Encoder:
             "upserts": b"".join([codec.array_head(len(self._upserts)), *self._upserts]),
             "removed": b"".join([codec.array_head(len(self._removed)), *self._removed]),
         }
+        if self._sets is not None:
+            fields["volume_sets"] = b"".join([codec.array_head(len(self._sets)), *self._sets])
         pairs = ((codec.text(name), value) for name, value in fields.items())
         return b"".join([codec.map_head(len(fields)), *chain.from_iterable(pairs)])
 
@@ -172,15 +200,33 @@ def _encoded(value: object) -> bytes:
 def _assignment_of(view: View, task: Task) -> Assignment:
     spec = running_spec(view, task)
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
-    return Assignment(task=task, spec=spec, kept_volumes=kept)
+    return Assignment(task=task, spec=spec, kept_volumes=kept, volume_set=_set_id(view, task))
+
+
+def _set_id(view: View, task: Task) -> str:
+    row = set_of(view, task)
+    return "" if row is None else row.id
+
+
+def _sets_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
+    found = []
+    for row in sorted_sets(view):
+        if row.concerns(node_id):
+            members = members_of(view, row) if row.standby(node_id) else ()
+            images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
+            found.append(SetAssignment(row=row, images=tuple(images)))
+    return tuple(found)
 
 
 def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> bool:
     """Return whether these rows may change assignments whose tasks are as they were.
 
-    That is so if a user has forgotten volumes, or has changed how a service treats its data.
+    That is so if a user has forgotten volumes, or has changed how a service treats its data; and if
+    a volume set or its images may have changed.
     """
     for table, key in changed:
+        if table is Table.VOLUME_SETS:
+            return True
         if table is Table.HELD_VOLUMES and key in before.held_volumes:
             held = after.held_volumes.get(key)
             if held is None or held.placed_at >= held.version:
@@ -189,7 +235,13 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
             old, new = (view.services.get(ServiceId(key)) for view in (before, after))
             if old and new and _data_rules(old.spec) != _data_rules(new.spec):
                 return True
+            if old and new and old.revision != new.revision and _is_in_set(after, new.spec):
+                return True
     return False
+
+
+def _is_in_set(view: View, spec: ServiceSpec) -> bool:
+    return any(spec.name in row.services for row in view.volume_sets.values())
 
 
 def _data_rules(spec: ServiceSpec) -> tuple[LostNode, float | None]:
@@ -207,7 +259,7 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     kept = before[3] if before else ()
     if spec.mounts and task.status.state < TaskState.STARTING:
         kept = kept_for(view, task)
-    return task.desired, task.revision, spec.stop_after_s, kept
+    return task.desired, task.revision, spec.stop_after_s, kept, _set_id(view, task)
 
 
 Told = SentAssignments  # the name up to release 0.3

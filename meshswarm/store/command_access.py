@@ -35,6 +35,7 @@ from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.stack_revisions import RollBackStack
+from meshswarm.store.topics.volume_sets import UserSetCommand
 from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)
@@ -183,7 +184,7 @@ def stack_of(name: str, stacks: Collection[str], view: View) -> str | None:
     return Owners(view, stacks).by_name(name) or None
 
 
-def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901, PLR0912 -- a table
+def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901, PLR0912, PLR0915 -- a table
     """Yield the objects that a command for the role `DEPLOY` changes.
 
     An object that does not exist is not touched: the command is then refused, or was carried out
@@ -236,6 +237,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _job_by_id(job_id, view)
         case transfer_commands.BeginTransfer() | transfer_commands.CancelTransfer():
             yield from _of_transfer(command, view)
+        case _ if isinstance(command, UserSetCommand):
+            yield from _of_set(command.id, view)
         case volume_commands.BindPaths(service=name):
             yield service_named(name, view)
         case volume_commands.ForgetVolumes(node_id=node_id, names=names):
@@ -268,6 +271,13 @@ def _job_by_id(job_id: JobId, view: View) -> Iterator[Touched]:
     job = view.jobs.get(job_id)
     if job is not None:
         yield Touched("job", job.spec.name, job.spec.stack)
+
+
+def _of_set(set_id: str, view: View) -> Iterator[Touched]:
+    """Yield the set's volumes, and the services that move with it."""
+    if (row := view.volume_sets.get(set_id)) is not None:
+        yield from _of_volumes(row.owner, tuple(sorted(row.volumes)), view)
+        yield from (service_named(name, view) for name in row.services)
 
 
 def _of_transfer(

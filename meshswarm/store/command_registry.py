@@ -37,6 +37,8 @@ from meshswarm.store.handlers import (
     rollouts,
     runs,
     stack_revisions,
+    takeovers,
+    volume_sets,
     volumes,
 )
 from meshswarm.store.handlers import services as users
@@ -57,6 +59,7 @@ from meshswarm.store.topics import owners as owner_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
+from meshswarm.store.topics import volume_sets as set_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.transaction import Transaction
@@ -155,6 +158,19 @@ REGISTRY: Mapping[type, Row] = {
         transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
     ),
     transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
+    set_commands.MoveSet: Row(takeovers.move, "move volume set {id} to {node_id}", needs=DEPLOY),
+    set_commands.AcceptLoss: Row(
+        takeovers.accept_loss, "accept the loss of writes to volume set {id}", needs=DEPLOY
+    ),
+    set_commands.KeepSnapshot: Row(
+        volume_sets.keep_snapshot, "keep a snapshot of volume set {id}", needs=DEPLOY
+    ),
+    set_commands.DropSnapshot: Row(
+        volume_sets.drop_snapshot, "remove snapshot {name} of volume set {id}", needs=DEPLOY
+    ),
+    set_commands.RestoreSnapshot: Row(
+        takeovers.restore, "return volume set {id} to snapshot {name}", needs=DEPLOY
+    ),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
     member_commands.PutClientKey: Row(members.put_client_key, say.put_client_key),
     member_commands.SetMemberRole: Row(members.set_member_role, "make {node_id} a {role}"),
@@ -258,6 +274,13 @@ REGISTRY: Mapping[type, Row] = {
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
+    set_commands.ReportOwner: Row(volume_sets.report_owner, "{node_id} reports on volume set {id}"),
+    set_commands.ReportStandby: Row(
+        takeovers.report_standby, "the copy of volume set {id} on {node_id} is {state}"
+    ),
+    set_commands.ReportDropped: Row(
+        volume_sets.report_dropped, "{node_id} has removed its copy of volume set {id}"
+    ),
     node_commands.AnnounceRestart: Row(
         agents.announce_restart,
         lambda c, view: (
@@ -300,6 +323,19 @@ REGISTRY: Mapping[type, Row] = {
         owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
+    set_commands.ShapeSet: Row(volume_sets.shape, "put volume set {id} on {node_id}"),
+    set_commands.SetStandbys: Row(
+        volume_sets.set_standbys,
+        lambda c, _: f"volume set {c.id} has {count(len(c.node_ids), 'standby')}",
+    ),
+    set_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of volume set {id}: {kind}"),
+    set_commands.NoteStopped: Row(
+        takeovers.note_stopped, "the tasks of volume set {id} have ended"
+    ),
+    set_commands.CancelTakeover: Row(
+        takeovers.cancel, "cancel the takeover of volume set {id}{message}"
+    ),
+    set_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes volume set {id} over"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,

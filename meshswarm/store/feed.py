@@ -34,6 +34,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.transaction import Transaction
@@ -81,6 +82,7 @@ class Delta:
     node_pools: tuple[NodePool, ...] = ()
     owners: tuple[Owner, ...] = ()
     stack_revisions: tuple[StackRevision, ...] = ()
+    volume_sets: tuple[VolumeSet, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -29,6 +29,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.outcome import ClientSession
 
@@ -69,6 +70,7 @@ class Table(Enum):
     NODE_POOLS = "node_pools"
     OWNERS = "owners"
     STACK_REVISIONS = "stack_revisions"
+    VOLUME_SETS = "volume_sets"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -96,6 +98,7 @@ PlainRow = (
     | NodePool
     | Owner
     | StackRevision
+    | VolumeSet
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -148,5 +151,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NODE_POOLS: PlainTable(NodePool, attrgetter("name")),
     Table.OWNERS: PlainTable(Owner, attrgetter("key")),
     Table.STACK_REVISIONS: PlainTable(StackRevision, attrgetter("key")),
+    Table.VOLUME_SETS: PlainTable(VolumeSet, attrgetter("id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

@@ -34,6 +34,7 @@ from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.names import by_prefix, meant
 from meshswarm.store.outcome import ClientSession
@@ -116,6 +117,8 @@ class View:
     node_pools: Map[str, NodePool] = Map()
     owners: Map[str, Owner] = Map()
     """By `KIND/NAME`."""
+    volume_sets: Map[str, VolumeSet] = Map()
+    """The volumes that have a standby, by the id of their set."""
     stack_revisions: Map[str, StackRevision] = Map()
     """By `STACK/NUMBER`."""
 

@@ -15,12 +15,14 @@ from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_set import Change, StandbyPolicy
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store import commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
 from meshswarm.store.topics import jobs as job_commands
+from meshswarm.store.topics import volume_sets as sets
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.docker_objects import (
     DeclareNetwork,
@@ -52,12 +54,22 @@ def restore(name: str) -> BeginTransfer:
     return BeginTransfer(id=name, kind=kind, names=(f"{name}_data",), source=node, target=node)
 
 
+def volume_set(name: str) -> sets.ShapeSet:
+    return sets.ShapeSet(
+        id=name,
+        node_id=NodeId("idn1"),
+        policy=StandbyPolicy(),
+        services=(f"{name}_web",),
+        changes={f"{name}_db": Change.CREATE},
+    )
+
+
 def world() -> View:
     """The stacks `shop`, `shop_eu` and `bank`, with a service, a job and a config each."""
     view = cluster_of("n1")
     for name in ("shop", "shop_eu", "bank"):
         view = then(view, PutStack(spec=stack(name)), PutConfig(name=f"{name}_motd", data=b"hello"))
-        view = then(view, restore(name))
+        view = then(view, restore(name), volume_set(name))
     return view
 
 
@@ -106,6 +118,11 @@ def about(name: str) -> list[Simple]:
         ReleaseFile(kind=FileKind.CONFIG, name=f"{name}_motd"),
         restore(name),
         CancelTransfer(id=name),
+        sets.MoveSet(id=name, node_id=None),
+        sets.AcceptLoss(id=name, takeover=1),
+        sets.KeepSnapshot(id=name),
+        sets.DropSnapshot(id=name, name="kept-1-1"),
+        sets.RestoreSnapshot(id=name, name="kept-1-1"),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_data",)),
         volume_commands.ForgetVolumes(node_id=NodeId("idn1"), names=(f"{name}_web.1",)),
         volume_commands.BindPaths(

@@ -41,6 +41,7 @@ from meshswarm.store.log_entry import request_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, RecordNodeEvent
+from meshswarm.store.topics.volume_sets import SetReport
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices
@@ -425,7 +426,8 @@ def _check_agent(peer: Peer, command: Command) -> None:
         | AnnounceRestart
         | AnnounceShutdown
         | ClaimTransfer
-        | ReportTransfer,
+        | ReportTransfer
+        | SetReport,
     ):
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)
     if command.node_id != peer.id:

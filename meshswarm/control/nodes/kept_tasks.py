@@ -5,6 +5,7 @@ from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.task import Task
+from meshswarm.store.lookups.volume_sets import set_of
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 
@@ -16,12 +17,14 @@ def is_kept(view: View, task: Task) -> bool:
     """Return whether the task's data keeps it on its node, however long a drain waits.
 
     Global tasks and those of jobs end by themselves, and so does a task with a drain deadline or
-    with volumes that are being moved.
+    with volumes that are being moved or have a standby.
     """
     service, node_id = view.services.get(task.service_id), task.node_id
     if service is None or node_id is None or not task.is_live or not task.slot:
         return False
     if service.spec.mode.is_job or goes_by_ms(view, task) is not None:
+        return False
+    if (row := set_of(view, task)) is not None and row.standbys:
         return False
     volumes = held_by(view, task)
     return bool(volumes) and not any(transfer_using(view, node_id, one) for one in volumes)

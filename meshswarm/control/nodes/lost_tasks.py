@@ -208,6 +208,8 @@ def _nodes_touched(view: View, changed: frozenset[Key]) -> set[NodeId]:
             case Table.NODES:
                 found.add(NodeId(key))
                 makes_room = True
+            case Table.VOLUME_SETS:
+                makes_room = True
             case Table.SERVICES | Table.ROLLOUTS:
                 services.add(ServiceId(key))
             case Table.TASKS:

@@ -26,6 +26,7 @@ from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -74,7 +75,8 @@ def _group_home(
         node_id = min(able or data)
         nodes = frozenset((node_id,))
         places = tuple((one, nodes) for one in data[node_id])
-        return Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
+        home = Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
+        return _with_transfer(view, home) if view.volume_sets else home
     in_use = node_in_use(state, group, name)
     chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
     nodes = frozenset((chosen,)) if chosen else common_nodes(view, group)
@@ -132,6 +134,10 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
                 node = view.nodes[held.node_id]
                 volumes[unnamed] = node.state is not NodeState.READY or waits_for_space(node, spec)
                 found[unnamed] = here
+    sets = sets_by_volume(view)
+    found |= {
+        name: frozenset((sets[name].owner,)) for name in volumes.keys() - found if name in sets
+    }
     is_own, is_used = bool(found), True
     if slot == FIRST_SLOT and len(found) < len(volumes):
         others = _Others(state, service, spec, owner)
@@ -140,17 +146,27 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
             is_used = False
             found = {name: on for name in volumes if (on := others.starting(name))}
     if not found:
-        return None
+        return _with_pool(view) if service.spec.standby else None
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
     places = tuple(sorted(found.items()))
     home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
-    return _with_transfer(view, home) if view.volume_transfers else home
+    return _with_transfer(view, home) if view.volume_transfers or sets else home
+
+
+def _with_pool(view: View) -> Home | None:
+    """Return the nodes on which new volumes can get a standby."""
+    nodes = frozenset(node.id for node in view.nodes.values() if node.description.keeps_sets)
+    return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 
 
 def _with_transfer(view: View, home: Home) -> Home:
     """Let the slot wait if one of its volumes is being moved, restored or backed up."""
     for name, nodes in home.places:
+        in_set = sets_by_volume(view).get(name)
+        if in_set is not None and in_set.owner in nodes:
+            waits_for = f"the takeover of {in_set.title}" if in_set.takeover else home.transfer
+            home = evolve(home, is_firm=True, transfer=waits_for)
         for node_id in sorted(nodes):
             if (row := transfer_using(view, node_id, name)) is not None:
                 return evolve(home, is_firm=True, transfer=title_of(view, row))

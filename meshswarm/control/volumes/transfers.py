@@ -4,12 +4,11 @@ The agents take the other steps. `transfer_locks` keeps new tasks from starting 
 """
 
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.standby.shapes import stop_tasks
 from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
-from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
-from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer
@@ -37,7 +36,7 @@ def drive_transfers(state: PassState) -> None:
 
 def _stop(state: PassState, row: VolumeTransfer) -> None:
     tasks = tasks_to_stop(state.view, row)
-    _asktasks_to_stop(state, tasks)
+    stop_tasks(state, tasks)
     if not tasks:
         state.do(AdvanceTransfer(id=row.id, phase=row.phase))
 
@@ -46,7 +45,7 @@ def _stop_on_replaced(state: PassState, row: VolumeTransfer) -> None:
     """Stop the users of the old data on a lost node that returns during a restore."""
     is_decided = row.phase in (TransferPhase.COPYING, TransferPhase.CLEANING)
     if is_decided and row.replaces is not None and not is_lost(state.view, row.replaces):
-        _asktasks_to_stop(state, tasks_using(state.view, row.replaces, row.names))
+        stop_tasks(state, tasks_using(state.view, row.replaces, row.names))
 
 
 def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
@@ -61,14 +60,7 @@ def _stop_left_behind(state: PassState, row: VolumeTransfer) -> None:
         data = data_of(view, group) if (group := group_of(view, service)) else {}
         if row.source not in data and not {*row.names}.isdisjoint(data.get(row.target, ())):
             left.append(task)
-    _asktasks_to_stop(state, left)
-
-
-def _asktasks_to_stop(state: PassState, tasks: list[Task]) -> None:
-    for task in tasks:
-        if task.is_live:
-            reason = Reason.VOLUME_TRANSFER
-            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
+    stop_tasks(state, left)
 
 
 def _failure(state: PassState, row: VolumeTransfer) -> str:

@@ -15,6 +15,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.volume import Mount
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_set import StandbyPolicy
 
 
 @frozen
@@ -41,9 +42,10 @@ FIELDS: Mapping[type, Reach] = {
     job.Schedule: Reach("cron timezone concurrency missed_fires starting_deadline_s"),
     service.ServiceSpec: Reach(
         """mode replicas max_concurrent active_deadline_s max_unavailable max_unavailable_percent
-        update rollback depends_on on_lost_node endpoint_mode backup autoscale task""",
+        update rollback depends_on on_lost_node standby endpoint_mode backup autoscale task""",
         stacks="name stack labels priority",
     ),
+    StandbyPolicy: Reach("copies max_loss_s"),
     service.TaskSpec: Reach(
         """image entrypoint command environment working_dir user ports mounts healthcheck
         healthcheck_disabled stop_signal stop_grace_period_s limits reservations restart constraints

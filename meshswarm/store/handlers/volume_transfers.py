@@ -5,14 +5,17 @@ the target's last attempt can end it.
 """
 
 import re
+from collections.abc import Collection
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
     tasks_using,
@@ -114,6 +117,9 @@ def _check_users(view: View, command: BeginTransfer) -> None:
                 f"the job {task.service_name} is using {names}",
                 hint="wait until its run has ended, or cancel the run: meshswarm job ls",
             )
+    in_sets = [name for name in command.names if name in sets_by_volume(view)]
+    if in_sets and command.kind is TransferKind.MOVE:
+        raise Conflict(f"{in_sets[0]} has a standby, and moves only together with its set")
     if command.kind is TransferKind.MOVE:
         there = [row.key for row in bound_by(view, command.target, set(command.names))]
         there += [task.name for task in tasks_using(view, command.target, command.names)]
@@ -177,7 +183,7 @@ def report(transaction: Transaction, command: ReportTransfer) -> Effects:
     if not command.is_done:
         return _put(transaction, evolve(row, advanced_at_ms=view.clock_ms, obstacle=""))
     if row.phase is TransferPhase.COPYING and row.kind is TransferKind.MOVE:
-        _switch(transaction, row)
+        rebind(transaction, row.names, row.source, row.target)
     elif row.phase is TransferPhase.COPYING:
         _bind_restored(transaction, row)
     return _enter(transaction, row, _NEXT[row.phase])
@@ -186,7 +192,7 @@ def report(transaction: Transaction, command: ReportTransfer) -> Effects:
 def _bind_restored(transaction: Transaction, row: VolumeTransfer) -> None:
     """Lead the slots of the lost node, or else the volumes' next user, to the restored data."""
     if row.replaces is not None:
-        _switch(transaction, evolve(row, source=row.replaces))
+        rebind(transaction, row.names, row.replaces, row.target)
     for name in row.names:
         if not bound_by(transaction.view, row.target, {name}):
             now_ms = transaction.view.clock_ms
@@ -196,16 +202,18 @@ def _bind_restored(transaction: Transaction, row: VolumeTransfer) -> None:
             transaction.put_row(Table.HELD_VOLUMES, held.key, held)
 
 
-def _switch(transaction: Transaction, move: VolumeTransfer) -> None:
+def rebind(
+    transaction: Transaction, names: Collection[str], source: NodeId, target: NodeId
+) -> None:
     """Bind every slot that had the volumes on the source to the target."""
     view = transaction.view
-    for held in bound_by(view, move.source, set(move.names)):
+    for held in bound_by(view, source, set(names)):
         places = {
-            name: move.target if name in move.names and place == move.source else place
+            name: target if name in names and place == source else place
             for name, place in places_of(held).items()
         }
         keeps_some = held.unnamed_of is not None or held.node_id in places.values()
-        node_id = held.node_id if keeps_some else move.target
+        node_id = held.node_id if keeps_some else target
         moved = evolve(
             held,
             node_id=node_id,

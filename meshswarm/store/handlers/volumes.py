@@ -11,6 +11,7 @@ from meshswarm.model.host_data import is_path, path_of
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
+from meshswarm.store.handlers.volume_sets import put_set, without_volumes
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 from meshswarm.store.transaction import Transaction
@@ -96,6 +97,9 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
     for task in view.tasks_on(command.node_id) if command.if_unused else ():
         if not task.status.state.is_terminal and names.intersection(_mounted(view, task)):
             raise Conflict(f"{task.name} is on {where} with one of these volumes")
+    deletes, force = command.if_unused, command.force
+    for changed in without_volumes(view, command.node_id, names, deletes=deletes, force=force):
+        put_set(transaction, changed)
     for row in bound:
         freed = _without(row, command.node_id, names)
         if freed.node_id is not None or freed.elsewhere or _exists(view, row):

@@ -8,6 +8,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer, staged_name
+from meshswarm.store.lookups.volume_sets import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
 from meshswarm.store.view import View
 
@@ -52,10 +53,17 @@ def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Tas
 
 def tasks_to_stop(view: View, row: VolumeTransfer) -> list[Task]:
     """Return the users of the volumes with their followers, and in a move their anchors too."""
-    here = [task for task in view.tasks_on(row.source) if not task.status.state.is_terminal]
-    found = {task.id for task in tasks_using(view, row.source, row.names)}
+    return tasks_beside(view, row.source, row.names, with_anchors=row.kind is TransferKind.MOVE)
+
+
+def tasks_beside(
+    view: View, node_id: NodeId, names: Collection[str], *, with_anchors: bool
+) -> list[Task]:
+    """Return the node's users of these volumes with their followers, unless they have ended."""
+    here = [task for task in view.tasks_on(node_id) if not task.status.state.is_terminal]
+    found = {task.id for task in tasks_using(view, node_id, names)}
     pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
-    if row.kind is TransferKind.MOVE:
+    if with_anchors:
         pairs += [(anchor, follower) for follower, anchor in pairs]
     while more := {one for one, other in pairs if other in found} - found:
         found |= more
@@ -71,9 +79,10 @@ def specs_moved_by(view: View, row: VolumeTransfer) -> list[TaskSpec]:
 
 
 def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
-    """Return the specs whose images a node must get before a move stops their tasks."""
+    """Return the specs whose images a node must get before a move or a takeover."""
     rows = (row for row in unfinished(view) if row.target == node_id)
-    return [spec for row in rows for spec in specs_moved_by(view, row)]
+    moved = [spec for row in rows for spec in specs_moved_by(view, row)]
+    return moved + specs_standing_by(view, node_id)
 
 
 def title_of(view: View, row: VolumeTransfer) -> str:

@@ -1,5 +1,7 @@
 """Find the row that remembers the volumes of a task's slot, and read it."""
 
+from attrs import evolve
+
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
@@ -7,6 +9,8 @@ from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import HeldVolumes, LostNode
+from meshswarm.model.volume_set import LEASE_S
+from meshswarm.store.lookups.volume_sets import set_of
 from meshswarm.store.view import View
 
 RESTORED = "restored"
@@ -56,6 +60,8 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
 def running_spec(view: View, task: Task) -> TaskSpec:
     """Return the spec by which the task runs: its revision's, with the `stop_after` it may need."""
     spec = view.spec_of(task).task
+    if spec.mounts and set_of(view, task) is not None:
+        return evolve(spec, stop_after_s=min(LEASE_S, spec.stop_after_s or LEASE_S))
     service = view.services.get(task.service_id) if spec.mounts else None
     return spec if service is None else fenced(service.spec, spec)
 

@@ -1,9 +1,13 @@
 """List the additions of release 0.4, topic by topic."""
 
+from typing import get_args
+
+from meshswarm.model import volume_set as sets
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
-from meshswarm.model.node import Node
+from meshswarm.model.node import Node, NodeDescription
 from meshswarm.model.rollout import Rollout, UpdatePolicy
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -19,6 +23,7 @@ from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
+from meshswarm.store.topics.volume_sets import VolumeSetCommand
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import Table
 
@@ -62,3 +67,11 @@ NEWS |= News(
     tables=frozenset({Table.STACK_REVISIONS}),
 )
 NEWS |= News(classes=frozenset({RevertStack, RollBackStack, SettleRevision}))
+
+NEWS |= News(
+    classes=frozenset({sets.StandbyPolicy, sets.PoolFacts, sets.VolumeSet, sets.Change})
+    | {sets.Standby, sets.CopyState, sets.Offer, sets.KeptSnapshot}
+    | {sets.Takeover, sets.TakeoverKind, sets.Switch, *get_args(VolumeSetCommand)},
+    attributes={ServiceSpec: frozenset({"standby"}), NodeDescription: frozenset({"volume_pool"})},
+    tables=frozenset({Table.VOLUME_SETS}),
+)

@@ -1,0 +1,37 @@
+"""Define what the agent asks of the feature that keeps volume sets, about each task of a set."""
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from meshswarm.agent.task_record import TaskRecord
+from meshswarm.store.assignments import SetAssignment
+
+
+class VolumeSets(Protocol):
+    """Keeps the volume sets of a node."""
+
+    def take(self, sets: Sequence[SetAssignment]) -> None:
+        """Note all sets that concern this node, as a manager has sent them."""
+
+    def why_wait(self, set_id: str) -> str:
+        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+
+    def alone_ms(self, set_id: str) -> int | None:
+        """Return how long ago the set's standbys last promised; None if they never did."""
+
+
+def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:
+    """Return why the task may not use its volumes yet; "" if it may."""
+    if record.assignment is None or not record.assignment.volume_set:
+        return ""
+    if sets is None:
+        return "this node cannot keep volumes that have a standby"
+    return sets.why_wait(record.assignment.volume_set)
+
+
+def task_lease_age_ms(sets: VolumeSets | None, record: TaskRecord | None, alone_ms: int) -> int:
+    """Return the age of a task's lease, if no manager has known of its node for `alone_ms`."""
+    if sets is None or record is None or record.assignment is None:
+        return alone_ms
+    promised_ms = sets.alone_ms(record.assignment.volume_set)
+    return alone_ms if promised_ms is None else min(alone_ms, promised_ms)

@@ -1,0 +1,114 @@
+"""Create volume sets where their data is, and let volumes join and leave them as the specs ask."""
+
+from collections.abc import Iterable
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.standby.wanted import Wanted, Wishes, wishes_in
+from meshswarm.control.ties.groups import tasks_named
+from meshswarm.ids import NodeId, digest_id
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.model.volume_set import Change, VolumeSet
+from meshswarm.store.commands import SetDesired
+from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES, is_switching
+from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_transfers import mounted_on, tasks_using, transfer_using
+from meshswarm.store.lookups.volumes import places_of, slot_of
+from meshswarm.store.topics.volume_sets import ShapeSet
+from meshswarm.store.view import View
+
+
+def shape_sets(state: PassState) -> None:
+    """Bring the sets in line with the specs, and stop the tasks whose volumes change."""
+    wishes = wishes_in(state.view)
+    for wanted in wishes.sets:
+        if sets_by_volume(state.view).keys().isdisjoint(wanted.names):
+            _create(state, wanted)
+    for row in sorted_sets(state.view):
+        if not row.is_ended and _is_ready(state.view, row.owner):
+            _reshape(state, row, wishes)
+    for row in sorted_sets(state.view):
+        users = tasks_using(state.view, row.owner, row.changes) if row.changes else ()
+        stop_tasks(state, (task for task in users if task.fencing.index < row.changed_at))
+
+
+def stop_tasks(state: PassState, tasks: Iterable[Task]) -> None:
+    """Stop these tasks so that each gets a successor, whatever its restart policy says."""
+    for task in tasks:
+        if task.is_live:
+            reason = Reason.VOLUME_TRANSFER
+            state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=reason))
+
+
+def holders_of(state: PassState, name: str) -> set[NodeId]:
+    """Return the nodes on which a volume of this name has held data."""
+    return {places_of(held)[name] for held in state.volume_users.held(state.view, name)}
+
+
+def nodes_with(state: PassState, wanted: Wanted) -> set[NodeId]:
+    """Return the nodes that have data of these volumes, or a task that mounts one of them."""
+    view = state.view
+    found = {node_id for name in wanted.names for node_id in holders_of(state, name)}
+    for task in (task for spec in wanted.members for task in tasks_named(view, spec.name)):
+        if task.is_live and task.node_id is not None:
+            spec = view.spec_of(task).task
+            if (
+                mounted_on(view, task.node_id, spec, task.service_name, slot_of(task))
+                & wanted.names
+            ):
+                found.add(task.node_id)
+    return found
+
+
+def _is_ready(view: View, node_id: NodeId) -> bool:
+    return node_id in view.nodes and view.nodes[node_id].state is NodeState.READY
+
+
+def _create(state: PassState, wanted: Wanted) -> None:
+    """Create the set on the node that has its volumes. Without a pool there, they stay plain."""
+    view, nodes = state.view, nodes_with(state, wanted)
+    if len(nodes) != 1 or len(view.volume_sets) >= MAX_SETS or len(wanted.names) > MAX_VOLUMES:
+        return
+    owner = nodes.pop()
+    if not _is_ready(view, owner) or not view.nodes[owner].description.keeps_sets:
+        return
+    changes = _joining(state, owner, wanted.names)
+    if changes.keys() == wanted.names:
+        set_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
+        services = tuple(spec.name for spec in wanted.members)
+        state.do(
+            ShapeSet(
+                id=set_id, node_id=owner, policy=wanted.policy, services=services, changes=changes
+            )
+        )
+
+
+def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str, Change]:
+    """Return how each of these volumes joins a set of the owner; leave out those that cannot."""
+    found: dict[str, Change] = {}
+    for name in sorted(names):
+        holders = holders_of(state, name)
+        if holders <= {owner} and transfer_using(state.view, owner, name) is None:
+            found[name] = Change.ADOPT if holders else Change.CREATE
+    return found
+
+
+def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
+    """Change one set. A volume that no service mounts any more stays in it."""
+    own = [one for one in wishes.sets if not one.names.isdisjoint(row.volumes)]
+    names = {name for one in own for name in one.names}
+    changes: dict[str, Change] = {}
+    if not is_switching(row):
+        new = names - sets_by_volume(state.view).keys()
+        new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
+        if len(new | row.volumes) <= MAX_VOLUMES:
+            changes = _joining(state, row.owner, new)
+        changes |= dict.fromkeys(sorted(wishes.plain.intersection(row.names)), Change.RELEASE)
+    policy = own[0].policy if own else row.policy
+    services = tuple(sorted({spec.name for one in own for spec in one.members}))
+    if changes or (policy, services) != (row.policy, row.services):
+        state.do(
+            ShapeSet(
+                id=row.id, node_id=row.owner, policy=policy, services=services, changes=changes
+            )
+        )

@@ -1,0 +1,100 @@
+"""Choose the nodes that keep the copies of each volume set.
+
+*Invariant:* a whole copy is dropped only when enough better ones are whole.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import offers_runtime, suits
+from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.standby.shapes import holders_of
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
+from meshswarm.store.topics.volume_sets import SetStandbys
+
+ZONE_LABEL = "zone"
+
+PATIENCE_MS = 300_000
+"""How long a standby with a whole copy may be down before another node gets a copy. A reboot
+should not cost a copy of everything."""
+
+
+def choose_standbys(state: PassState) -> None:
+    """Give each set its standbys, unless its owner cannot send them anything now."""
+    rows = sorted_sets(state.view)
+    copies = Counter(one.node_id for row in rows for one in row.standbys)
+    for row in rows:
+        nodes = state.view.nodes
+        chosen = {one.node_id for one in row.standbys if one.node_id in nodes}
+        if row.takeover is not None:
+            continue
+        if not row.is_ended and row.owner in nodes and nodes[row.owner].state is NodeState.READY:
+            chosen = _chosen(state, row, copies)
+        before = {one.node_id for one in row.standbys}
+        if chosen != before or not all(one in nodes for one in row.dropped):
+            copies.update(chosen - before)
+            state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
+
+
+def can_run(members: list[ServiceSpec]) -> Callable[[Node], bool]:
+    """Return a function that tells whether a node could own a set of these services."""
+    checks = [check for spec in members if (check := suits(spec.task)) is not None]
+    return lambda node: (
+        node.description.keeps_sets
+        and all(check(node) for check in checks)
+        and all(offers_runtime(node, spec.task, Load(), "") is None for spec in members)
+    )
+
+
+def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[NodeId]:
+    view = state.view
+    is_able = can_run(members_of(view, row))
+    taken = {row.owner}.union(*(holders_of(state, name) for name in row.volumes))
+    able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
+    left = [node for node in able if _is_fit(state, row, node)]
+    best: list[Node] = []
+    while left and len(best) < row.policy.copies:
+        zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
+        best.append(min(left, key=lambda node: _rank(row, node, zones, copies)))
+        left.remove(best[-1])
+    chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
+    present = [one for one in row.standbys if one.node_id in view.nodes]
+    whole = {one.node_id for one in present if one.state is CopyState.WHOLE}
+    if len(best) < row.policy.copies:
+        chosen |= {one.node_id for one in present}
+    elif not whole.issuperset(node.id for node in best):
+        chosen |= {one.node_id for one in present if one.state is not CopyState.COPYING}
+    return {node_id for node_id in chosen if node_id is not None}
+
+
+def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
+    """Return whether the node can become a standby, or count as one any longer."""
+    standby, pool = row.standby(node.id), node.description.volume_pool
+    is_full = pool is not None and bool(pool.low_space)
+    if standby is None:
+        is_open = node.state is NodeState.READY and node.availability is Availability.ACTIVE
+        return is_open and not is_full
+    if node.availability is Availability.DRAIN or (is_full and standby.obstacle):
+        return False
+    if node.state is not NodeState.DOWN:
+        return True
+    if standby.state is CopyState.COPYING or state.now_ms >= node.since_ms + PATIENCE_MS:
+        return False
+    state.wake(node.since_ms + PATIENCE_MS)
+    return True
+
+
+def _rank(
+    row: VolumeSet, node: Node, zones: set[str | None], copies: Counter[NodeId]
+) -> tuple[bool, bool, bool, int, str]:
+    """Prefer another zone, then a standby with a whole copy, then a node with few copies."""
+    standby = row.standby(node.id)
+    zone = node.labels.get(ZONE_LABEL)
+    is_whole = standby is not None and standby.state is not CopyState.COPYING
+    others = copies[node.id] if standby is None else 0
+    return zone is None or zone in zones, standby is None, not is_whole, others, node.name

@@ -1,0 +1,214 @@
+"""Do a standby's work: poll the owners, fetch their snapshots, and offer them in a takeover."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+from attrs import define, evolve
+
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable
+from meshswarm.features.standby import decide
+from meshswarm.features.standby.agent.owner import AHEAD
+from meshswarm.features.standby.agent.pool import Pool
+from meshswarm.features.standby.agent.promises import Promises
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import NodeLink
+from meshswarm.mesh.requests import Chunk, whole_of
+from meshswarm.model.standby_messages import (
+    POLL,
+    SEND,
+    CopyStatus,
+    Holding,
+    Listing,
+    Poll,
+    SendOrder,
+)
+from meshswarm.model.volume_set import CopyState, TakeoverKind, VolumeSet, is_snapshot_name
+from meshswarm.store.topics.volume_sets import ReportStandby
+
+log = logging.getLogger(__name__)
+
+Reach = Callable[[NodeId], Awaitable[NodeLink]]
+
+SILENCE_S = 30.0
+"""How long a standby waits for the answer to a poll, and for each piece of a snapshot."""
+
+ATTEMPTS = 3
+"""After this many failed fetches in a row, a standby reports the reason, and tries once without a
+parent, in case its copy of the parent is damaged."""
+
+
+@define
+class _Copy:
+    """A standby's knowledge of one revision of a set. Times are those of the boot clock."""
+
+    revision: int
+    began_ms: int
+    fresh_ms: int | None = None
+    """When the newest snapshot was known to have all writes."""
+    listing: Listing | None = None
+    """The answer to a poll, until its snapshots are fetched."""
+    polled_ms: int = 0
+    received_bytes: int = 0
+    failures: int = 0
+    obstacle: str = ""
+    is_checked: bool = False
+    """Whether the node is known to have no live data, and no other volumes of these names."""
+
+
+class Copies:
+    """The standby's part for all sets of a node."""
+
+    def __init__(
+        self, me: NodeId, pool: Pool, reach: Reach, promises: Promises, boot_ms: Callable[[], int]
+    ) -> None:
+        self._me, self._pool, self._reach, self._promises = me, pool, reach, promises
+        self._boot_ms = boot_ms
+        self._copies: dict[str, _Copy] = {}
+
+    def _copy(self, row: VolumeSet) -> _Copy:
+        if row.id not in self._copies or self._copies[row.id].revision != row.revision:
+            self._copies[row.id] = _Copy(row.revision, self._boot_ms())
+        return self._copies[row.id]
+
+    def forget(self, set_id: str) -> None:
+        """Forget a set of which this node is no longer a standby."""
+        self._copies.pop(set_id, None)
+
+    async def status(self, row: VolumeSet) -> CopyStatus:
+        """Return how recent this node's copy is."""
+        copy, have = self._copy(row), (await self._pool.contents(row.id)).snapshots
+        return CopyStatus(
+            snapshot=decide.newest_copy(row, have),
+            lag_ms=None if copy.fresh_ms is None else self._boot_ms() - copy.fresh_ms,
+            received_bytes=copy.received_bytes,
+        )
+
+    async def poll(self, owner: NodeId, rows: Sequence[VolumeSet]) -> None:
+        """Ask the owner about its sets that are not being fetched. `work` fetches them."""
+        asked: dict[str, tuple[_Copy, Holding]] = {}
+        for row in rows:
+            copy = self._copy(row)
+            if copy.listing is None and copy.is_checked and not row.is_lost:
+                have = tuple(sorted((await self._pool.contents(row.id)).snapshots))
+                asked[row.id] = copy, Holding(revision=row.revision, snapshots=have)
+        if not asked:
+            return
+        poll = Poll(node_id=self._me, sets={key: one for key, (_, one) in asked.items()})
+        link, polled_ms = await self._reach(owner), self._boot_ms()
+        reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
+        listings: dict[str, Listing] = codec.structure(reply.body, dict[str, Listing], lenient=True)
+        for set_id in sorted(listings.keys() & asked.keys()):
+            if all(map(is_snapshot_name, (listings[set_id].newest, *listings[set_id].snapshots))):
+                self._promises.heard(set_id)
+                copy = asked[set_id][0]
+                copy.listing, copy.polled_ms = listings[set_id], polled_ms
+
+    async def work(self, row: VolumeSet) -> ReportStandby | None:
+        """Renew the copy. Return the report, unless the row says it already."""
+        copy = self._copy(row)
+        try:
+            await self._check(row, copy)
+            if copy.listing is not None and not row.is_lost:
+                await self._fetch_all(row, copy, copy.listing)
+                copy.failures, copy.obstacle = 0, ""
+        except MeshswarmError as error:
+            copy.failures += 1
+            log.info("set=%s cannot renew the copy: %s", row.id, error.message)
+            if copy.failures >= ATTEMPTS or isinstance(error, Conflict):
+                copy.obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
+        finally:
+            copy.listing, copy.received_bytes = None, 0
+        return await self._report(row, copy)
+
+    async def _check(self, row: VolumeSet, copy: _Copy) -> None:
+        if not copy.is_checked:
+            await self._retire(row)
+            await self._pool.check_absent(row.id, row.names)
+            copy.is_checked = True
+
+    async def _retire(self, row: VolumeSet) -> frozenset[str]:
+        """End the live data of a time when this node was the owner. Return the snapshots."""
+        found = await self._pool.contents(row.id)
+        if decide.is_ahead(row, found.epoch, found.snapshots):
+            raise Conflict(AHEAD)
+        if found.epoch is not None:
+            # The last snapshot of a planned takeover has everything, and stays as the base.
+            await self._pool.retire(row.id, keeps=found.epoch != row.spare_epoch)
+        return found.snapshots
+
+    async def drop(self, row: VolumeSet) -> None:
+        """Remove this node's copy. Writes that no other node has are kept aside."""
+        await self._pool.delete(row.id, await self._retire(row))
+
+    async def _fetch_all(self, row: VolumeSet, copy: _Copy, listing: Listing) -> None:
+        have = (await self._pool.contents(row.id)).snapshots
+        # One kept snapshot in each round, so that many of them cannot hold up the newest.
+        missing = decide.to_fetch(row, listing, have)
+        for name in missing[: 1 + (listing.newest in missing)]:
+            is_doubted = copy.failures % ATTEMPTS == ATTEMPTS - 1 and not self._pool.facts.low_space
+            parent = None if is_doubted else decide.parent_for(listing, have)
+            order = SendOrder(node_id=self._me, set_id=row.id, snapshot=name, parent=parent)
+            link = await self._reach(row.owner)
+            async with link.stream(SEND, codec.unstructure(order)) as chunks:
+                await self._pool.receive(row.id, name, parent, _pieces(chunks, copy))
+            have |= {name}
+            copy.fresh_ms = copy.polled_ms
+        copy.fresh_ms = copy.polled_ms
+        if unused := decide.superfluous(row, have, {listing.newest}):
+            await self._pool.delete(row.id, unused)
+
+    async def _report(self, row: VolumeSet, copy: _Copy) -> ReportStandby | None:
+        known, now_ms = row.standby(self._me), self._boot_ms()
+        assert known is not None, "only a standby renews a copy"
+        have: frozenset[str] = frozenset()
+        if copy.is_checked:
+            have = (await self._pool.contents(row.id)).snapshots
+        elif not copy.obstacle:
+            return None
+        lag_ms = now_ms - (copy.began_ms if copy.fresh_ms is None else copy.fresh_ms)
+        state = decide.state_of(row, have, lag_ms)
+        if copy.fresh_ms is None and state is CopyState.WHOLE is not known.state:
+            state = CopyState.BEHIND  # nobody knows how old the copy is
+        report = ReportStandby(
+            id=row.id, node_id=self._me, revision=row.revision, state=state, obstacle=copy.obstacle
+        )
+        if row.takeover and known.offer is None and (snapshot := self._offered(row, have)):
+            return evolve(
+                report,
+                takeover=row.takeover.number,
+                snapshot=snapshot,
+                age_ms=None if copy.fresh_ms is None else lag_ms,
+                silent_ms=self._promises.silent_ms(row.id),
+            )
+        is_known = known.state is state and bool(known.obstacle) == bool(copy.obstacle)
+        return None if is_known else report
+
+    def _offered(self, row: VolumeSet, have: frozenset[str]) -> str:
+        """Return the snapshot with which this node can take over now; "" if it cannot."""
+        takeover = row.takeover
+        if row.is_lost:
+            return "" if self._promises.binding_ms(row.id) else decide.newest_copy(row, have)
+        if takeover is None or takeover.kind is not TakeoverKind.PLANNED:
+            return ""
+        needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
+        return takeover.snapshot if takeover.target == self._me and needed <= have else ""
+
+
+async def _pieces(chunks: AsyncIterator[Chunk], copy: _Copy) -> AsyncIterator[bytes]:
+    """Yield the pieces of a snapshot, and raise `Unavailable` if some are missing."""
+    copy.received_bytes = 0
+    while True:
+        try:
+            async with asyncio.timeout(SILENCE_S):
+                chunk = await anext(chunks, Chunk())
+        except TimeoutError:
+            raise Unavailable(f"no data arrived for {SILENCE_S:g} s") from None
+        if not chunk.payloads:
+            break
+        piece = whole_of(chunk)
+        copy.received_bytes += len(piece)
+        yield piece
+    if chunk.body != copy.received_bytes:
+        raise Unavailable("a part of the snapshot did not arrive")

@@ -1,0 +1,282 @@
+"""Look after the volume sets of a node: one coroutine for each set, and one for each owner to poll.
+
+*Invariant:* the node acts on a row only after it has saved it. But a row that forbids the start of
+tasks does so at once.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from meshswarm.agent.agent import Agent
+from meshswarm.agent.part_restarts import keep_up
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
+from meshswarm.features.standby.agent.owner import Owner
+from meshswarm.features.standby.agent.pool import Pool
+from meshswarm.features.standby.agent.promises import Datagrams, Promises
+from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
+from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.registry import NeededImage
+from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
+from meshswarm.model.volume_set import VolumeSet
+from meshswarm.store.assignments import SetAssignment
+from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, SetReport
+
+log = logging.getLogger(__name__)
+
+POLL_S = 2.0
+"""The time between two snapshots of a set that changes."""
+
+HURRY_S = 0.2
+"""The time between two attempts while tasks wait for a set."""
+
+ASK_S = 1.0
+"""The time between two questions for promises."""
+
+IMAGES_AGAIN_S = 60.0
+"""The time between two looks at whether a standby has the images of its sets."""
+
+Fetch = Callable[[NeededImage], Awaitable[None]]
+Work = Callable[[], Coroutine[None, None, None]]
+
+
+class SetKeeper:
+    """The agent's part for volume sets. `fetch` gets an image onto this node."""
+
+    def __init__(
+        self, agent: Agent, pool: Pool, datagrams: Datagrams | None, fetch: Fetch | None = None
+    ) -> None:
+        me, host = agent.identity.node_id, agent.host
+        self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
+        self._folder = agent.data_dir / "standby"
+        self._disk = host.calls("volume sets", 1)
+        self._latest: dict[str, VolumeSet] = {}
+        """The rows that a manager has last sent to this process."""
+        self._saved = self._load()
+        self._images: tuple[NeededImage, ...] = ()
+        self._news, self._new_images = asyncio.Event(), asyncio.Event()
+        self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        incarnation = agent.identity.incarnation
+        self._promises = Promises(me, incarnation, lambda: self._saved, host.boot_ms, datagrams)
+        self._promises.renewed_ms |= self._renewed_earlier()
+        self._owner = Owner(me, pool, lambda: self._saved, host.wall_ms)
+        self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
+        serve_call(agent.endpoint, POLL, self._owner.answer_poll)
+        serve_stream(agent.endpoint, SEND, self._owner.send)
+        serve_call(agent.endpoint, STATUS, self._tell_status)
+
+    # --- for the agent ----------------------------------------------------------------------------
+
+    def take(self, sets: Sequence[SetAssignment]) -> None:
+        """Note all sets that concern this node, as a manager has sent them."""
+        self._latest = {one.row.id: one.row for one in sets}
+        self._news.set()
+        images = tuple(dict.fromkeys(image for one in sets for image in one.images))
+        if images != self._images:
+            self._images = images
+            self._new_images.set()
+
+    def why_wait(self, set_id: str) -> str:
+        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+        row = self._latest.get(set_id)
+        if row is None or row.owner != self._me or row.takeover is not None:
+            return "it waits for the takeover of its volumes"
+        if row.is_ready and self._owner.prepared.get(set_id) == row.revision:
+            return ""
+        return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
+
+    def alone_ms(self, set_id: str) -> int | None:
+        """Return how long ago the set's standbys last promised; None if they never did."""
+        renewed_ms = self._promises.renewed_ms.get(set_id)
+        return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        running: dict[Hashable, tuple[object, asyncio.Task[None]]] = {}
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_asking(), name="promises")
+            group.create_task(self._keep_images(), name="images of standbys")
+            if self._latest:
+                self._news.set()
+            while True:
+                await self._news.wait()
+                self._news.clear()
+                await self._save_latest()
+                wanted = self._wanted()
+                for key in [
+                    key for key in running if wanted.get(key, (None,))[0] != running[key][0]
+                ]:
+                    running[key][1].cancel()
+                    await asyncio.wait([running.pop(key)[1]])
+                for key, (phase, work) in wanted.items():
+                    if key not in running:
+                        running[key] = phase, group.create_task(keep_up(str(key), work), name="set")
+                self._nudge_all()
+
+    def _wanted(self) -> dict[Hashable, tuple[object, Work]]:
+        """Return the coroutines that must run, each after the value whose change restarts it."""
+        wanted: dict[Hashable, tuple[object, Work]] = {}
+        for set_id, row in sorted(self._saved.items()):
+            is_standby = row.standby(self._me) is not None
+            phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
+            wanted["volume set", set_id] = phase, partial(self._care_for, set_id)
+            if is_standby and not row.is_lost:
+                # A poll from before a planned takeover may hang, and must not delay it.
+                hurried = tuple(one.id for one in self._polled(row.owner) if one.takeover)
+                wanted["polls", row.owner] = hurried, partial(self._keep_polling, row.owner)
+        return wanted
+
+    def _nudge_all(self) -> None:
+        for set_id in sorted(self._nudges.keys() - self._saved.keys()):
+            del self._nudges[set_id]
+            self._owner.forget(set_id)
+            self._copies.forget(set_id)
+        for nudge in self._nudges.values():
+            nudge.set()
+        self._agent.supervisor.look_at_leased()
+
+    # --- one set ----------------------------------------------------------------------------------
+
+    async def _care_for(self, set_id: str) -> None:
+        failures, nudge = 0, self._nudges[set_id]
+        while (row := self._saved.get(set_id)) is not None:
+            nudge.clear()
+            report: SetReport | None = None
+            try:
+                report, failures = await self._work(row), 0
+            except MeshswarmError as error:
+                failures += 1
+                log.log(
+                    logging.WARNING if failures == 1 else logging.DEBUG, "%s: %s", row.title, error
+                )
+                if failures >= ATTEMPTS or not isinstance(error, Unavailable):
+                    report = self._obstacle(row, error)
+            if report is not None:
+                await self._propose(report)
+            is_urgent = row.takeover is not None or (row.owner == self._me and not row.is_ready)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(HURRY_S if is_urgent and failures < 50 else POLL_S * 2):
+                    await nudge.wait()
+
+    async def _work(self, row: VolumeSet) -> SetReport | None:
+        if self._me in row.dropped or row.owner != self._me:
+            self._owner.forget(row.id)
+        if row.standby(self._me) is not None:
+            return await self._copies.work(row)
+        self._copies.forget(row.id)
+        if self._me in row.dropped:
+            await self._copies.drop(row)
+            return ReportDropped(id=row.id, node_id=self._me)
+        was_prepared = self._owner.prepared.get(row.id) == row.revision
+        report = await self._owner.work(row)
+        if not was_prepared:
+            self._agent.supervisor.look_at_leased()
+        return report
+
+    def _obstacle(self, row: VolumeSet, error: MeshswarmError) -> ReportOwner | None:
+        if row.owner != self._me or row.is_ended or row.obstacle.startswith(error.message[:40]):
+            return None
+        obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
+        return ReportOwner(id=row.id, node_id=self._me, revision=row.revision, obstacle=obstacle)
+
+    async def _propose(self, report: SetReport) -> None:
+        try:
+            await self._agent.session.propose(report)
+        except MeshswarmError as error:  # the row still lacks it, so the next round repeats it
+            log.info("set=%s cannot report: %s", report.id, error.message)
+
+    # --- all sets ---------------------------------------------------------------------------------
+
+    def _polled(self, owner: NodeId) -> list[VolumeSet]:
+        rows = (row for _, row in sorted(self._saved.items()) if row.owner == owner)
+        return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
+
+    async def _keep_polling(self, owner: NodeId) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            began_s, rows = loop.time(), self._polled(owner)
+            try:
+                await self._copies.poll(owner, rows)
+            except MeshswarmError as error:  # the copies fall behind, which is an alert
+                log.debug("cannot poll node %s: %s", owner, error.message)
+            for row in rows:
+                self._nudges[row.id].set()
+            pause_s = HURRY_S if any(row.takeover for row in rows) else POLL_S
+            await asyncio.sleep(max(HURRY_S, began_s + pause_s - loop.time()))
+
+    async def _keep_asking(self) -> None:
+        while True:
+            self._promises.ask()
+            await asyncio.sleep(ASK_S)
+            if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > 1_000 * ASK_S:
+                await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
+
+    async def _keep_images(self) -> None:
+        """Have the images of the tasks that may start here, so that a takeover pulls nothing."""
+        while self._fetch is not None:
+            self._new_images.clear()
+            has_all = True
+            for image in self._images:
+                try:
+                    await self._fetch(image)
+                except RuntimeFailure as failure:
+                    has_all = False
+                    log.warning("a standby lacks the image %s: %s", image.image, failure.message)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if has_all else IMAGES_AGAIN_S):
+                    await self._new_images.wait()
+
+    async def _tell_status(self, request: Request) -> Reply:
+        rows = [row for row in self._saved.values() if row.standby(self._me) is not None]
+        found = {row.id: await self._copies.status(row) for row in rows}
+        return Reply(codec.unstructure(found, dict[str, CopyStatus]))
+
+    # --- files ------------------------------------------------------------------------------------
+
+    def _load(self) -> dict[str, VolumeSet]:
+        try:
+            rows = codec.decode((self._folder / "sets").read_bytes(), list[VolumeSet], lenient=True)
+        except FileNotFoundError:
+            return {}
+        except (OSError, codec.Undecodable) as error:  # without rows, this node promises nothing
+            log.warning("cannot read the saved volume sets: %s", error)
+            return {}
+        return {row.id: row for row in rows}
+
+    async def _save_latest(self) -> None:
+        while (rows := self._latest) != self._saved:
+            try:
+                await self._disk.finish(self._save, rows)
+            except OSError as error:
+                log.warning("cannot save the volume sets: %s", error)
+                await asyncio.sleep(POLL_S)
+            else:
+                self._saved = rows
+
+    def _save(self, rows: Mapping[str, VolumeSet]) -> None:
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        replace_file(self._folder / "sets", codec.encode(list(rows.values()), list[VolumeSet]))
+        for path in self._folder.glob("*.renewed"):
+            if path.stem not in rows:
+                path.unlink()
+
+    def _renewed_earlier(self) -> dict[str, int]:
+        """Return the renewals that an earlier process has noted while it had no manager."""
+        noted = {key: ContactFile(self._folder / f"{key}.renewed").load() for key in self._saved}
+        return {key: at_ms for key, at_ms in noted.items() if at_ms is not None}
+
+    def _save_renewals(self, renewed_ms: Mapping[str, int]) -> None:
+        try:
+            for set_id, at_ms in renewed_ms.items():
+                ContactFile(self._folder / f"{set_id}.renewed").save(at_ms)
+        except OSError as error:
+            log.warning("cannot note the promises of standbys: %s", error)

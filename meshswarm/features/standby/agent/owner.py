@@ -1,0 +1,197 @@
+"""Do the owner's work: set up the live data of a set, and give its standbys snapshots."""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Mapping
+
+from meshswarm.errors import Conflict, Denied, MeshswarmError, Unavailable
+from meshswarm.features.standby import decide
+from meshswarm.features.standby.agent.pool import Contents, Pool
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model.standby_messages import Holding, Listing, Poll, SendOrder
+from meshswarm.model.volume_set import Change, TakeoverKind, VolumeSet, order_of, snapshot_name
+from meshswarm.store.topics.volume_sets import ReportOwner
+
+log = logging.getLogger(__name__)
+
+AHEAD = (
+    "this node has newer data than the cluster's state, which was recovered from an earlier time; "
+    "it leaves that data alone (see `meshswarm help standby`)"
+)
+
+
+class Owner:
+    """The owner's part for all sets of a node. `rows` returns the rows that the node has saved."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        pool: Pool,
+        rows: Callable[[], Mapping[str, VolumeSet]],
+        wall_ms: Callable[[], int],
+    ) -> None:
+        self._me, self._pool, self._rows, self._wall_ms = me, pool, rows, wall_ms
+        self.prepared: dict[str, int] = {}
+        """The revision of each set whose volumes this process has seen in place."""
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._parents: defaultdict[str, dict[NodeId, frozenset[str]]] = defaultdict(dict)
+        """For each set, the snapshots that each standby has or is about to fetch."""
+        self._sending: Counter[tuple[str, str | None]] = Counter()
+        self._last: dict[str, tuple[int, str]] = {}
+        """The last snapshot of each set's planned takeover, after the takeover's number."""
+
+    def forget(self, set_id: str) -> None:
+        """Forget a set that this node no longer owns."""
+        for known in (self.prepared, self._locks, self._parents, self._last):
+            known.pop(set_id, None)
+
+    async def work(self, row: VolumeSet) -> ReportOwner | None:
+        """Do what the row asks of its owner. Return the report, unless the row says it already."""
+        async with self._locks[row.id]:
+            if self.prepared.get(row.id) != row.revision:
+                await self._set_up(row)
+                self.prepared[row.id] = row.revision
+            have = (await self._pool.contents(row.id)).snapshots
+            due = [one.name for one in row.kept if not one.is_taken]
+            for name in (name for name in due if name not in have):
+                await self._pool.snapshot(row.id, name)
+            number, last = await self._last_snapshot(row)
+            await self._prune(row)
+        if row.is_ready and not (row.obstacle or due or last):
+            return None
+        kept = tuple(one.name for one in row.kept if one.name in have or one.name in due)
+        return ReportOwner(
+            id=row.id,
+            node_id=self._me,
+            revision=row.revision,
+            kept=kept,
+            takeover=number,
+            snapshot=last,
+        )
+
+    async def _set_up(self, row: VolumeSet) -> None:
+        pool, found = self._pool, await self._pool.contents(row.id)
+        if decide.is_ahead(row, found.epoch, found.snapshots):
+            raise Conflict(AHEAD)
+        if found.epoch != row.epoch:
+            await self._begin(row, found)
+        for name, change in row.changes.items():
+            if not change.joins:
+                await pool.release(row.id, name, keeps=change is Change.RELEASE)
+        for name in row.names:
+            joining = row.changes.get(name)
+            must_exist = joining is not Change.CREATE
+            await pool.attach(row.id, name, adopts=joining is not None, must_exist=must_exist)
+
+    async def _begin(self, row: VolumeSet, found: Contents) -> None:
+        """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
+        if row.started_epoch == row.epoch or (row.base and row.base not in found.snapshots):
+            raise Conflict(
+                f"the data of {row.title} is gone from this node's volume pool",
+                hint="bring the pool back; or stop this node, so that a standby takes over",
+            )
+        if found.epoch is not None:
+            await self._pool.retire(row.id, keeps=found.epoch != row.spare_epoch)
+        await self._pool.begin(row.id, row.epoch, row.base or None)
+
+    async def _last_snapshot(self, row: VolumeSet) -> tuple[int, str]:
+        """Return the takeover and its last snapshot, if the cluster waits for one."""
+        takeover = row.takeover
+        if takeover is None or takeover.kind is not TakeoverKind.PLANNED:
+            return 0, ""
+        if takeover.snapshot or not takeover.is_stopped:
+            return 0, ""
+        if self._last.get(row.id, (0, ""))[0] != takeover.number:
+            await self._pool.check_unused(row.volumes)
+            self._last[row.id] = takeover.number, await self._take(row)
+        return self._last[row.id]
+
+    async def _take(self, row: VolumeSet) -> str:
+        have = (await self._pool.contents(row.id)).snapshots
+        number = 1 + max((order_of(one)[1] for one in have), default=0)
+        name = snapshot_name(row.revision, number, self._wall_ms())
+        await self._pool.snapshot(row.id, name)
+        return name
+
+    async def _prune(self, row: VolumeSet) -> None:
+        """Delete the snapshots that no standby needs. A pool that is low on space keeps none for
+        them, so that a stuck standby cannot fill it."""
+        have, parents = (await self._pool.contents(row.id)).snapshots, self._parents[row.id]
+        self._parents[row.id] = {
+            one.node_id: parents.get(one.node_id, have) for one in row.standbys
+        }
+        needed = {name for name in have if self._sending[row.id, name]}
+        needed.add(self._last.get(row.id, (0, ""))[1] if row.takeover else "")
+        if not self._pool.facts.low_space:
+            needed = needed.union(*self._parents[row.id].values())
+        if unused := decide.superfluous(row, have, needed):
+            await self._pool.delete(row.id, unused)
+
+    # --- the calls of standbys --------------------------------------------------------------------
+
+    def _served(self, set_id: str, node_id: NodeId) -> VolumeSet | None:
+        """Return the row if this node owns the set, is ready, and has the other node as standby."""
+        row = self._rows().get(set_id)
+        if row is None or row.owner != self._me or row.standby(node_id) is None:
+            return None
+        return row if self.prepared.get(set_id) == row.revision else None
+
+    async def answer_poll(self, request: Request) -> Reply:
+        """Snapshot the sets that have changed, and list the snapshots of each."""
+        poll: Poll = codec.structure(request.body, Poll, lenient=True)
+        newest: dict[str, str] = {}
+        for set_id, holding in poll.sets.items():
+            row = self._served(set_id, poll.node_id)
+            if row is not None and row.revision == holding.revision:
+                have = (await self._pool.contents(set_id)).snapshots
+                own = (one for one in have if order_of(one)[0] == row.revision)
+                newest[set_id] = max(own, key=order_of, default="")
+        changed = await self._pool.changed({key: one for key, one in newest.items() if one})
+        listings: dict[str, Listing] = {}
+        for set_id, name in newest.items():
+            current = "" if set_id in changed else name
+            try:
+                listings[set_id] = await self._list(
+                    set_id, poll.node_id, poll.sets[set_id], current
+                )
+            except MeshswarmError as error:  # the standby falls behind, which is an alert
+                log.warning("set=%s cannot take a snapshot: %s", set_id, error.message)
+        return Reply(codec.unstructure(listings, dict[str, Listing]))
+
+    async def _list(self, set_id: str, node_id: NodeId, holding: Holding, current: str) -> Listing:
+        """Return the listing of a set. Without a `current` snapshot, take one."""
+        async with self._locks[set_id]:
+            row = self._served(set_id, node_id)
+            if row is None or row.revision != holding.revision:
+                raise Unavailable("the set has changed meanwhile")
+            if row.takeover and row.takeover.kind is TakeoverKind.PLANNED:
+                current = row.takeover.snapshot or current
+            have = (await self._pool.contents(set_id)).snapshots
+            newest = current if current in have else await self._take(row)
+            self._parents[set_id][node_id] = frozenset((*holding.snapshots, newest))
+            await self._prune(row)
+            have = (await self._pool.contents(set_id)).snapshots
+            return Listing(newest=newest, snapshots=tuple(sorted(have)))
+
+    async def send(self, request: Request) -> AsyncIterator[Chunk]:
+        """Yield the pieces of a snapshot, and then their length."""
+        order: SendOrder = codec.structure(request.body, SendOrder, lenient=True)
+        if self._served(order.set_id, order.node_id) is None:
+            raise Denied("that node is not a standby of this set")
+        used = Counter((order.set_id, name) for name in (order.snapshot, order.parent))
+        self._sending += used
+        try:
+            have = (await self._pool.contents(order.set_id)).snapshots
+            if not {order.snapshot, order.parent} <= {*have, None}:
+                raise Unavailable("that snapshot was deleted meanwhile")
+            length = 0
+            async with self._pool.sending(order.set_id, order.snapshot, order.parent) as pieces:
+                async for piece in pieces:
+                    length += len(piece)
+                    yield Chunk(None, (piece,))
+            yield Chunk(length)
+        finally:
+            self._sending -= used

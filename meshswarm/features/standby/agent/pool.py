@@ -1,0 +1,81 @@
+"""Define `Pool`: the storage of volume sets on one node. The simulator replaces it."""
+
+from collections.abc import AsyncIterable, AsyncIterator, Collection, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol
+
+from attrs import frozen
+
+from meshswarm.model.volume_set import PoolFacts
+
+
+@frozen(kw_only=True)
+class Contents:
+    """The data that a node has of one set."""
+
+    epoch: int | None = None
+    """The epoch of the live data, to which tasks write; None if the node has no live data."""
+    snapshots: frozenset[str] = frozenset()
+    """The snapshots that are whole and durable."""
+
+
+class Pool(Protocol):
+    """Keeps the live data and the snapshots of sets, and shows live data to the engine as volumes.
+
+    All errors are `MeshswarmError`s. A call may be cancelled, and the process may be killed, at any
+    time. The change is then made wholly or not at all, or repeating the call completes it.
+    """
+
+    @property
+    def facts(self) -> PoolFacts:
+        """Return what was last found out about the pool."""
+
+    async def contents(self, set_id: str) -> Contents:
+        """Return the node's data of a set. This is cheap enough to be called every second."""
+
+    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+        """Create the live data, from the snapshot `base` or empty. There must be none yet."""
+
+    async def retire(self, set_id: str, *, keeps: bool) -> None:
+        """End the live data, and remove the engine's volumes that show it.
+
+        If the node `keeps` it, the data is set aside until a user drops it. Raises `Unavailable`
+        while a running container uses the data.
+        """
+
+    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+        """Let the engine's volume show its folder of the live data.
+
+        If the call `adopts`, the data of a plain volume with this name is copied in first.
+        Otherwise such a volume is a `Conflict`. With `must_exist`, it is a `Conflict` if neither
+        the plain volume nor the folder exists.
+        """
+
+    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+        """Take the volume out of the live data. If the node `keeps` it, it becomes a plain one."""
+
+    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+        """Raise `Conflict` if the engine has other data under one of these names."""
+
+    async def check_unused(self, volumes: Collection[str]) -> None:
+        """Raise `Unavailable` if a running container mounts one of these volumes."""
+
+    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
+        """Return the sets whose live data may differ from the snapshot that is given for each."""
+
+    async def snapshot(self, set_id: str, name: str) -> None:
+        """Take a snapshot of the live data, with all writes that were made before the call."""
+
+    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+        """Delete these snapshots."""
+
+    def sending(
+        self, set_id: str, name: str, parent: str | None
+    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Yield the pieces of a snapshot's difference to `parent`; they end with an error unless
+        they are all."""
+
+    async def receive(
+        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+    ) -> None:
+        """Create a snapshot from the pieces of `sending`. It appears only if it is whole."""

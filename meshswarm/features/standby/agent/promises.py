@@ -1,0 +1,139 @@
+"""Exchange promises: a standby tells the owner that it will not take over for the next lease.
+
+The promises of all its standbys renew the lease of a set as the leader's word does. They go
+directly from node to node, so that a cluster without a majority stops no task.
+
+*Invariant:* a standby promises only by a row that it has saved, and makes an offer only after a
+whole lease without a promise. The owner counts the lease from before its question.
+"""
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from attrs import evolve, frozen
+
+from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
+from meshswarm.control.standby.takeovers import KERNEL_SLACK_MS
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.model.volume_set import LEASE_S, VolumeSet
+
+log = logging.getLogger(__name__)
+
+LEASE_MS = round(1_000 * LEASE_S)
+
+BINDING_MS = LEASE_MS + LEASE_MS // CLOCKS_APART + KERNEL_SLACK_MS
+"""How long a promise binds the standby that gave it."""
+
+SETS_AT_ONCE = 25
+"""How many sets one message names, so that it fits into one packet."""
+
+
+class Datagrams(Protocol):
+    """Carries small messages between nodes without a manager. It may lose, repeat or reorder them,
+    but the sender that it names is the true one."""
+
+    on_message: Callable[[NodeId, bytes], None]
+
+    def send(self, node_id: NodeId, data: bytes) -> None:
+        """Send a message, without waiting and without raising."""
+
+
+@frozen(kw_only=True)
+class Question:
+    """An owner's question for promises. The answer is the same, with the sets that are promised."""
+
+    incarnation: int
+    asked_ms: int
+    """When the owner asked, by its boot clock."""
+    epochs: Mapping[str, int]
+    is_answer: bool = False
+
+
+class Promises:
+    """Both sides of the promises of one node. `rows` returns the rows that the node has saved."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        incarnation: int,
+        rows: Callable[[], Mapping[str, VolumeSet]],
+        boot_ms: Callable[[], int],
+        datagrams: Datagrams | None,
+    ) -> None:
+        self._me, self._incarnation, self._rows = me, incarnation, rows
+        self._boot_ms, self._datagrams = boot_ms, datagrams
+        self.renewed_ms: dict[str, int] = {}
+        """For each own set, the last time from which all its standbys were bound for a lease."""
+        self._answered_ms: dict[tuple[str, int, NodeId], int] = {}
+        self._started_ms = boot_ms()
+        self._heard_ms: dict[str, int] = {}
+        if datagrams is not None:
+            datagrams.on_message = self._receive
+
+    def ask(self) -> None:
+        """Ask the standbys of this node's sets for their promises."""
+        rows, now_ms = self._rows(), self._boot_ms()
+        own = [row for _, row in sorted(rows.items()) if row.owner == self._me]
+        keys = {(row.id, row.epoch, one.node_id) for row in own for one in row.standbys}
+        self._answered_ms = {key: ms for key, ms in self._answered_ms.items() if key in keys}
+        self._heard_ms = {key: ms for key, ms in self._heard_ms.items() if key in rows}
+        self.renewed_ms = {key: ms for key, ms in self.renewed_ms.items() if key in rows}
+        # A node gets a copy only from an owner that has saved it as a standby.
+        self.renewed_ms |= {row.id: now_ms for row in own if not row.standbys}
+        for node_id in sorted({node_id for _, _, node_id in keys}):
+            epochs = sorted((set_id, epoch) for set_id, epoch, one in keys if one == node_id)
+            for at in range(0, len(epochs), SETS_AT_ONCE):
+                some = dict(epochs[at : at + SETS_AT_ONCE])
+                question = Question(incarnation=self._incarnation, asked_ms=now_ms, epochs=some)
+                self._send(node_id, question)
+
+    def heard(self, set_id: str) -> None:
+        """Note a sign of life of the owner. It may have renewed its lease until now."""
+        self._heard_ms[set_id] = self._boot_ms()
+
+    def silent_ms(self, set_id: str) -> int:
+        """Return how long the owner has not been heard. An earlier process may have heard it."""
+        return self._boot_ms() - self._heard_ms.get(set_id, self._started_ms)
+
+    def binding_ms(self, set_id: str) -> int:
+        """Return how much longer this node's promises keep it from taking the set over."""
+        return max(0, BINDING_MS - self.silent_ms(set_id))
+
+    def _send(self, node_id: NodeId, message: Question) -> None:
+        if self._datagrams is not None:
+            self._datagrams.send(node_id, codec.encode(message))
+
+    def _receive(self, sender: NodeId, data: bytes) -> None:
+        try:
+            message = codec.decode(data, Question, lenient=True)
+        except codec.Undecodable as error:
+            log.warning("node %s sent a message that is not about promises: %s", sender, error)
+            return
+        rows = self._rows()
+        meant = [
+            row for key, n in message.epochs.items() if (row := rows.get(key)) and row.epoch == n
+        ]
+        if message.is_answer:
+            self._note(sender, message, [row for row in meant if row.owner == self._me])
+        else:
+            self._promise(sender, message, [row for row in meant if row.owner == sender])
+
+    def _promise(self, owner: NodeId, question: Question, rows: list[VolumeSet]) -> None:
+        epochs = {row.id: row.epoch for row in rows if row.standby(self._me) and not row.is_lost}
+        for set_id in epochs:
+            self.heard(set_id)
+        if epochs:
+            self._send(owner, evolve(question, epochs=epochs, is_answer=True))
+
+    def _note(self, standby: NodeId, answer: Question, rows: list[VolumeSet]) -> None:
+        if answer.incarnation != self._incarnation or answer.asked_ms > self._boot_ms():
+            return
+        for row in (row for row in rows if row.standby(standby)):
+            key = row.id, row.epoch, standby
+            self._answered_ms[key] = max(answer.asked_ms, self._answered_ms.get(key, 0))
+            each = [self._answered_ms.get((row.id, row.epoch, one.node_id)) for one in row.standbys]
+            if None not in each:
+                renewed_ms = min(one for one in each if one is not None)
+                self.renewed_ms[row.id] = max(renewed_ms, self.renewed_ms.get(row.id, 0))

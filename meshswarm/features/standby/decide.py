@@ -1,0 +1,56 @@
+"""Decide which snapshots a node fetches and keeps, and what a standby reports. Pure functions."""
+
+from collections.abc import Collection, Set
+
+from meshswarm.model.standby_messages import Listing
+from meshswarm.model.volume_set import KEPT_PREFIX, CopyState, VolumeSet, order_of
+
+BEHIND_MS = 30_000
+"""A copy that is older than this, or than the set's `max_loss_s`, is behind."""
+
+
+def newest_copy(row: VolumeSet, snapshots: Collection[str]) -> str:
+    """Return the newest of these snapshots from which tasks could start; "" if there is none."""
+    return max(filter(row.can_start_from, snapshots), key=order_of, default="")
+
+
+def state_of(row: VolumeSet, snapshots: Collection[str], lag_ms: int) -> CopyState:
+    """Return the state of a copy that had all writes `lag_ms` ago."""
+    if not newest_copy(row, snapshots):
+        return CopyState.COPYING
+    is_behind = lag_ms > min(BEHIND_MS, max(1_000 * row.policy.max_loss_s, BEHIND_MS / 3))
+    return CopyState.BEHIND if is_behind else CopyState.WHOLE
+
+
+def to_fetch(row: VolumeSet, listing: Listing, snapshots: Set[str]) -> list[str]:
+    """Return the snapshots that a standby lacks: the newest, since it protects the data, and then
+    the kept ones."""
+    kept = (one.name for one in reversed(row.kept) if one.name in listing.snapshots)
+    return [name for name in (listing.newest, *kept) if name not in snapshots]
+
+
+def parent_for(listing: Listing, snapshots: Set[str]) -> str | None:
+    """Return the snapshot of both nodes to which the difference is probably the smallest."""
+    return max(snapshots & set(listing.snapshots), key=_closeness, default=None)
+
+
+def _closeness(snapshot: str) -> tuple[tuple[int, int, int], int, str]:
+    return order_of(snapshot), len(snapshot), snapshot
+
+
+def superfluous(row: VolumeSet, snapshots: Set[str], needed: Set[str]) -> list[str]:
+    """Return the snapshots that a node can delete. It keeps its newest one and those `needed`."""
+    kept = {row.base, *(one.name for one in row.kept), *needed}
+    kept.add(max(snapshots, key=order_of, default=""))
+    kept.add(newest_copy(row, snapshots))
+    kept.add(row.takeover.snapshot if row.takeover else "")
+    return sorted(snapshots - kept)
+
+
+def is_ahead(row: VolumeSet, epoch: int | None, snapshots: Collection[str]) -> bool:
+    """Return whether a node has data of a later time than the cluster's state.
+
+    That happens when the state is recovered from an old log or a backup.
+    """
+    regular = (one for one in snapshots if not one.startswith(KEPT_PREFIX))
+    return (epoch or 0) > row.epoch or any(order_of(one)[0] > row.revision for one in regular)

@@ -1,0 +1,250 @@
+"""Define a volume set: volumes that are snapshotted together and copied to standby nodes.
+
+`docs/internals/standby.md` explains how the parts work together, and why two copies never serve.
+"""
+
+import re
+from collections.abc import Mapping
+from enum import Enum
+
+from attrs import Factory, field, frozen
+from attrs.validators import and_, ge, gt, le
+
+from meshswarm.ids import Index, NodeId, Version
+
+LEASE_S = 10.0
+"""How long a task with a volume set runs on when neither the leader nor its standbys hear its node.
+It outlasts an election."""
+
+MAX_COPIES = 4
+"""How many standbys a service may ask for."""
+
+KEPT_PREFIX = "kept-"
+"""The beginning of the names of the snapshots that users keep."""
+
+_SNAPSHOT = re.compile(r"([0-9]{1,12})-([0-9]{1,15})-([0-9]{1,15})")
+_KEPT = re.compile(rf"{KEPT_PREFIX}[0-9]{{1,15}}-[0-9]{{1,15}}")
+
+
+@frozen(kw_only=True)
+class StandbyPolicy:
+    """A service's request for standby copies of its volumes."""
+
+    copies: int = field(default=1, validator=and_(ge(1), le(MAX_COPIES)))
+    """How many other nodes keep a copy."""
+    max_loss_s: float = field(default=60.0, validator=gt(0))
+    """A copy that lacks more seconds of writes takes over only after a user has accepted that."""
+
+
+@frozen(kw_only=True)
+class PoolFacts:
+    """A node's description of its volume pool: the btrfs file system for volume sets."""
+
+    obstacle: str = ""
+    """Why the node cannot keep volume sets, and what helps; empty if it can."""
+    low_space: str = ""
+    """How full the pool is, as a sentence; empty while it has enough room."""
+
+
+class Change(Enum):
+    """Work that the owner has yet to do with one volume."""
+
+    CREATE = "create"
+    """Put the volume into the set, with the data that it may have."""
+    ADOPT = "adopt"
+    """Put the volume into the set. Tasks have used it, so it must exist."""
+    RELEASE = "release"
+    """Make it a plain volume of the engine again, with its data."""
+    DELETE = "delete"
+
+    @property
+    def joins(self) -> bool:
+        """Return whether the volume is in the set afterwards."""
+        return self in (Change.CREATE, Change.ADOPT)
+
+
+class CopyState(Enum):
+    """The state of a standby's copy."""
+
+    COPYING = "copying"
+    """The standby has no snapshot from which tasks could start."""
+    WHOLE = "whole"
+    BEHIND = "behind"
+    """The copy is whole, but the standby has not been able to renew it for a while."""
+
+
+@frozen(kw_only=True)
+class Offer:
+    """A standby's statement that it is ready to take over with this snapshot."""
+
+    snapshot: str
+    lacks_ms: int | None = None
+    """How many milliseconds of writes the snapshot may lack; None if the standby does not know."""
+
+
+@frozen(kw_only=True)
+class Standby:
+    """A node that keeps a copy of a set."""
+
+    node_id: NodeId
+    state: CopyState = CopyState.COPYING
+    obstacle: str = ""
+    """Why the last attempts to renew the copy have failed."""
+    since_ms: int = 0
+    """When the standby reached its state."""
+    offer: Offer | None = None
+    """The standby's offer in the present takeover."""
+
+
+class TakeoverKind(Enum):
+    """The reason why a set gets another owner, or other data."""
+
+    LOST = "lost"
+    """The owner is down. Its last writes are lost."""
+    PLANNED = "planned"
+    """The tasks stop, and the standby gets the last difference."""
+    RESTORE = "restore"
+    """The tasks stop, and the owner returns to a kept snapshot."""
+
+
+@frozen(kw_only=True)
+class Takeover:
+    """A change of owner that is under way. Meanwhile no task starts with the set's volumes."""
+
+    number: int
+    """Counts the takeovers of a set, so that a late report cannot belong to a later one."""
+    kind: TakeoverKind
+    target: NodeId | None = None
+    """The next owner; None if the best offer decides."""
+    began_ms: int = 0
+    last_seen_ms: int = 0
+    """When a manager last heard the lost owner."""
+    is_stopped: bool = False
+    """Whether all tasks with the set's volumes have ended."""
+    snapshot: str = ""
+    """The owner's last snapshot in a planned takeover, or the kept one to restore."""
+    is_accepted: bool = False
+    """Whether a user has accepted a loss beyond `max_loss_s`."""
+
+
+@frozen(kw_only=True)
+class Switch:
+    """A takeover that has happened."""
+
+    kind: TakeoverKind
+    source: NodeId
+    target: NodeId
+    at_ms: int
+    lost_ms: int | None = 0
+    """At most this many milliseconds of writes were lost; None if that is not known."""
+
+
+@frozen(kw_only=True)
+class KeptSnapshot:
+    """A snapshot to which a user can return."""
+
+    name: str
+    label: str = ""
+    """The user's words about it."""
+    stack: str = ""
+    stack_revision: int = 0
+    """The revision of `stack` that ran until a release took this snapshot; 0 if a user took it."""
+    names: tuple[str, ...] = ()
+    """The volumes that it contains."""
+    at_ms: int = 0
+    is_taken: bool = False
+
+
+@frozen(kw_only=True)
+class VolumeSet:
+    """A set in the store. It outlives its services, as their volumes do."""
+
+    id: str
+    names: tuple[str, ...]
+    """The names of the volumes at the engine, sorted."""
+    owner: NodeId
+    """The only node on which tasks may use the volumes."""
+    policy: StandbyPolicy = StandbyPolicy()
+    services: tuple[str, ...] = ()
+    """The services and jobs that move with the set."""
+    epoch: int = 1
+    """Grows with each takeover. Data of an earlier epoch is never used again."""
+    started_epoch: int = 0
+    """The last epoch whose data an owner has set up. If that data is gone, tasks wait."""
+    spare_epoch: int = 0
+    """An epoch whose data its owner may delete, because it is safe elsewhere or unwanted."""
+    base: str = ""
+    """The snapshot with which this epoch began, unless the volumes have changed since."""
+    revision: int = 1
+    """Grows with the epoch and with each change of the volumes. Snapshots carry it in their names,
+    and those of an earlier revision cannot take over."""
+    is_ready: bool = False
+    """Whether the owner has done all work of this revision."""
+    changes: Mapping[str, Change] = Factory(dict)
+    changed_at: Index = Index(0)
+    """The log index of the last change. Tasks from before it are restarted."""
+    obstacle: str = ""
+    """Why the owner cannot do its work."""
+    standbys: tuple[Standby, ...] = ()
+    dropped: tuple[NodeId, ...] = ()
+    """Former standbys and owners that have yet to remove their copies."""
+    moves_to: NodeId | None = None
+    """The node to which a user moves the set."""
+    takeover: Takeover | None = None
+    takeovers: int = 0
+    """How many takeovers have begun."""
+    failure: str = ""
+    """Why the last planned takeover was given up."""
+    failed_ms: int = 0
+    last_switch: Switch | None = None
+    kept: tuple[KeptSnapshot, ...] = ()
+    version: Version = field(default=Version(0))
+
+    @property
+    def volumes(self) -> frozenset[str]:
+        """Return the set's volumes, including those that are leaving it."""
+        return frozenset((*self.names, *self.changes))
+
+    @property
+    def is_ended(self) -> bool:
+        """Return whether the set has no volume left, so that its copies are to be removed."""
+        return not self.names and not self.changes
+
+    @property
+    def is_lost(self) -> bool:
+        """Return whether the standbys are to take over from an owner that is down."""
+        return self.takeover is not None and self.takeover.kind is TakeoverKind.LOST
+
+    @property
+    def title(self) -> str:
+        """Return the set's volumes as a part of a sentence."""
+        return ", ".join(sorted(self.volumes)) or f"the former volume set {self.id}"
+
+    def standby(self, node_id: NodeId | None) -> Standby | None:
+        """Return the standby on this node; None if the node is not a standby."""
+        return next((one for one in self.standbys if one.node_id == node_id), None)
+
+    def concerns(self, node_id: NodeId) -> bool:
+        """Return whether the node has work with this set."""
+        is_owner = node_id == self.owner and not self.is_ended
+        return is_owner or node_id in self.dropped or self.standby(node_id) is not None
+
+    def can_start_from(self, snapshot: str) -> bool:
+        """Return whether the snapshot is a state of the present data, with all of its volumes."""
+        return bool(snapshot) and (snapshot == self.base or order_of(snapshot)[0] == self.revision)
+
+
+def snapshot_name(revision: int, number: int, now_ms: int) -> str:
+    """Return the name of a snapshot. `now_ms` is the owner's wall clock, and serves people only."""
+    return f"{revision}-{number}-{max(0, now_ms)}"
+
+
+def order_of(snapshot: str) -> tuple[int, int, int]:
+    """Return the revision, number and time in a snapshot's name; zeros for a kept snapshot."""
+    found = _SNAPSHOT.fullmatch(snapshot)
+    return (int(found[1]), int(found[2]), int(found[3])) if found else (0, 0, 0)
+
+
+def is_snapshot_name(name: str) -> bool:
+    """Return whether a node may use this text as the name of a snapshot's folder."""
+    return bool(_SNAPSHOT.fullmatch(name) or _KEPT.fullmatch(name))

@@ -1,0 +1,224 @@
+"""Carry out the commands that give a volume set another owner, or earlier data.
+
+*Invariant:* the entry that names a new owner also binds the slots to it and gives up the tasks of
+the former owner. It needs the new owner's offer for this very takeover.
+"""
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.ids import NodeId
+from meshswarm.model.node import NodeState
+from meshswarm.model.volume_set import (
+    LEASE_S,
+    Offer,
+    Standby,
+    Switch,
+    Takeover,
+    TakeoverKind,
+    VolumeSet,
+    is_snapshot_name,
+)
+from meshswarm.store.commands import LoseTask
+from meshswarm.store.handlers.placements import lose_task
+from meshswarm.store.handlers.volume_sets import (
+    MAX_MESSAGE,
+    Effects,
+    find_kept,
+    put_set,
+    revised,
+    with_standbys,
+)
+from meshswarm.store.handlers.volume_transfers import rebind
+from meshswarm.store.lookups.volume_sets import find_set
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.topics.volume_sets import (
+    AcceptLoss,
+    BeginTakeover,
+    CancelTakeover,
+    MoveSet,
+    NoteStopped,
+    ReportStandby,
+    RestoreSnapshot,
+    SwitchOwner,
+)
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import View
+
+UNHEARD_MS = round(1_000 * LEASE_S) // 10
+"""How long an owner may have lived after its last sign of life: it gives ten in each lease."""
+
+
+def move(transaction: Transaction, command: MoveSet) -> Effects:
+    """Record where a user wants the set. The leader makes that node a standby first."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    if row.takeover and (command.node_id or row.takeover.kind is not TakeoverKind.PLANNED):
+        raise Conflict(f"a takeover of {row.title} is under way", hint="meshswarm volume ls")
+    if command.node_id is not None and command.node_id not in view.nodes:
+        raise NotFound(f"there is no node {command.node_id:.100}", hint="meshswarm node ls")
+    if command.node_id == row.owner:
+        raise Conflict(f"{row.title} is on {name_of(view, row.owner)} already")
+    row = evolve(_with_takeover(row, None), moves_to=command.node_id, failure="", failed_ms=0)
+    return put_set(transaction, row)
+
+
+def accept_loss(transaction: Transaction, command: AcceptLoss) -> Effects:
+    """Lift the limit of `max_loss_s` for the present takeover."""
+    row, takeover = _under_way(transaction.view, command.id, command.takeover)
+    return put_set(transaction, evolve(row, takeover=evolve(takeover, is_accepted=True)))
+
+
+def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
+    """Begin the return to a kept snapshot."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    kept = find_kept(row, command.name)
+    owner = view.nodes.get(row.owner)
+    if row.takeover is not None or row.changes or not kept.is_taken:
+        raise Conflict(f"{row.title} is being moved, set up or saved", hint="meshswarm volume ls")
+    if owner is None or owner.state is NodeState.DOWN:
+        raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
+    if missing := sorted(set(row.names) - set(kept.names)):
+        raise Conflict(f"that snapshot lacks {', '.join(missing)}, which would be empty afterwards")
+    return _begin(transaction, row, TakeoverKind.RESTORE, row.owner, snapshot=kept.name)
+
+
+def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
+    """Begin a takeover for the leader."""
+    row = find_set(transaction.view, command.id)
+    if command.kind is TakeoverKind.LOST:
+        is_possible = not row.is_lost
+    else:
+        is_possible = row.takeover is None and row.standby(command.target) is not None
+    if not is_possible or row.is_ended or command.kind is TakeoverKind.RESTORE:
+        raise Conflict(f"this takeover of {row.title} cannot begin now")
+    return _begin(transaction, row, command.kind, command.target, command.last_seen_ms)
+
+
+def _begin(
+    transaction: Transaction,
+    row: VolumeSet,
+    kind: TakeoverKind,
+    target: NodeId | None,
+    last_seen_ms: int = 0,
+    snapshot: str = "",
+) -> Effects:
+    takeover = Takeover(
+        number=row.takeovers + 1,
+        kind=kind,
+        target=target,
+        began_ms=transaction.view.clock_ms,
+        last_seen_ms=last_seen_ms,
+        snapshot=snapshot,
+    )
+    row = evolve(_with_takeover(row, takeover), takeovers=takeover.number, failure="")
+    return put_set(transaction, row)
+
+
+def _with_takeover(row: VolumeSet, takeover: Takeover | None) -> VolumeSet:
+    standbys = tuple(evolve(one, offer=None) for one in row.standbys)
+    return evolve(row, takeover=takeover, standbys=standbys)
+
+
+def note_stopped(transaction: Transaction, command: NoteStopped) -> Effects:
+    """Let the owner take the last snapshot."""
+    row, takeover = _under_way(transaction.view, command.id, command.takeover)
+    return put_set(transaction, evolve(row, takeover=evolve(takeover, is_stopped=True)))
+
+
+def cancel(transaction: Transaction, command: CancelTakeover) -> Effects:
+    """End a takeover, or a move that has not begun (`takeover` is 0), and leave the owner."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    if command.takeover != (row.takeover.number if row.takeover else 0):
+        raise Conflict(f"takeover {command.takeover} of {row.title} is over")
+    row = _with_takeover(row, None)
+    if command.message:
+        failure = command.message[:MAX_MESSAGE]
+        row = evolve(row, moves_to=None, failure=failure, failed_ms=view.clock_ms)
+    return put_set(transaction, row)
+
+
+def report_standby(transaction: Transaction, command: ReportStandby) -> Effects:
+    """Record the state of a copy, and its offer."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    known = row.standby(command.node_id)
+    if known is None or row.revision != command.revision:
+        raise Conflict(f"this report on {row.title} is outdated")
+    now = Standby(
+        node_id=command.node_id,
+        state=command.state,
+        obstacle=command.obstacle[:MAX_MESSAGE],
+        since_ms=known.since_ms if known.state is command.state else view.clock_ms,
+        offer=known.offer or _offer(view, row, command),
+    )
+    standbys = tuple(now if one is known else one for one in row.standbys)
+    return put_set(transaction, evolve(row, standbys=standbys))
+
+
+def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
+    takeover, snapshot = row.takeover, command.snapshot
+    if takeover is None or takeover.number != command.takeover or not is_snapshot_name(snapshot):
+        return None
+    if takeover.kind is not TakeoverKind.LOST:
+        return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
+    if not row.can_start_from(snapshot):
+        return None
+    if command.age_ms is None:
+        return Offer(snapshot=snapshot)
+    lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
+    lacks_ms = lived_until_ms - (view.clock_ms - command.age_ms)
+    return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
+
+
+def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
+    """Begin the next epoch."""
+    view = transaction.view
+    row, takeover = _under_way(view, command.id, command.takeover)
+    source, target = row.owner, command.node_id
+    offer = _offer_of(view, row, takeover, target)
+    others = ({source, *(one.node_id for one in row.standbys)} - {target}) & view.nodes.keys()
+    after = evolve(
+        revised(view, with_standbys(view, evolve(row, standbys=()), others)),
+        owner=target,
+        epoch=row.epoch + 1,
+        spare_epoch=row.epoch if takeover.kind is TakeoverKind.PLANNED else 0,
+        base=offer.snapshot,
+        takeover=None,
+        moves_to=None,
+        kept=tuple(one for one in row.kept if one.is_taken),
+        last_switch=Switch(
+            kind=takeover.kind,
+            source=source,
+            target=target,
+            at_ms=view.clock_ms,
+            lost_ms=offer.lacks_ms,
+        ),
+    )
+    message = f"node {name_of(view, source)} is down, and {name_of(view, target)} has taken over"
+    for task in tasks_using(view, source, row.volumes):
+        lose_task(transaction, LoseTask(task_id=task.id, message=message))
+    if source != target:
+        rebind(transaction, row.volumes, source, target)
+    return put_set(transaction, after)
+
+
+def _offer_of(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) -> Offer:
+    """Return the snapshot with which the target begins. Raises `Conflict` if it may not."""
+    if takeover.kind is not TakeoverKind.LOST and tasks_using(view, row.owner, row.volumes):
+        raise Conflict(f"tasks still use {row.title}")
+    if takeover.kind is TakeoverKind.RESTORE and target == row.owner:
+        return Offer(snapshot=takeover.snapshot, lacks_ms=0)
+    standby = row.standby(target)
+    if standby is None or standby.offer is None or takeover.target not in (None, target):
+        raise Conflict(f"{name_of(view, target)} has not offered to take {row.title} over")
+    return standby.offer
+
+
+def _under_way(view: View, set_id: str, number: int) -> tuple[VolumeSet, Takeover]:
+    row = find_set(view, set_id)
+    if row.takeover is None or row.takeover.number != number:
+        raise Conflict(f"takeover {number} of {row.title} is over", hint="meshswarm volume ls")
+    return row, row.takeover

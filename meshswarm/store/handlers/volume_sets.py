@@ -1,0 +1,240 @@
+"""Carry out the commands about the volumes, standbys and kept snapshots of sets.
+
+`takeovers` has the commands that change a set's owner.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Set
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.ids import NodeId
+from meshswarm.model.volume_set import (
+    KEPT_PREFIX,
+    Change,
+    CopyState,
+    KeptSnapshot,
+    Standby,
+    TakeoverKind,
+    VolumeSet,
+    is_snapshot_name,
+)
+from meshswarm.store.lookups.volume_sets import find_set, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.volume_sets import (
+    DropSnapshot,
+    KeepSnapshot,
+    ReportDropped,
+    ReportOwner,
+    SetStandbys,
+    ShapeSet,
+)
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_SETS = 500
+"""How many volume sets a cluster may have."""
+
+MAX_VOLUMES = 64
+"""How many volumes one set may have."""
+
+MAX_KEPT = 32
+"""How many snapshots of a set users may keep, besides those of releases."""
+
+KEPT_RELEASES = 5
+"""How many snapshots from before releases are kept of a set."""
+
+MAX_LABEL, MAX_MESSAGE = 200, 600
+
+NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
+"""The names of sets and of their volumes. Nodes use both as names of folders."""
+
+
+def put_set(transaction: Transaction, row: VolumeSet) -> Effects:
+    """Write the row. A set without volumes drops all copies, and goes once they are removed."""
+    if row.is_ended:
+        row = evolve(row, takeover=None, moves_to=None, kept=())
+        row = with_standbys(transaction.view, row, ())
+    if row.is_ended and not row.dropped:
+        transaction.drop_row(Table.VOLUME_SETS, row.id)
+    else:
+        transaction.put_row(Table.VOLUME_SETS, row.id, row)
+    return ()
+
+
+def with_standbys(view: View, row: VolumeSet, node_ids: Iterable[NodeId]) -> VolumeSet:
+    """Return the row with these standbys. The former ones are dropped."""
+    chosen = sorted(set(node_ids))
+    now = (row.standby(one) or Standby(node_id=one, since_ms=view.clock_ms) for one in chosen)
+    former = {*row.dropped, *(one.node_id for one in row.standbys)} - set(chosen)
+    dropped = tuple(sorted(one for one in former if one in view.nodes))
+    return evolve(row, standbys=tuple(now), dropped=dropped)
+
+
+def revised(view: View, row: VolumeSet) -> VolumeSet:
+    """Return the row in its next revision, of which no standby has a copy yet."""
+    standbys = tuple(Standby(node_id=one.node_id, since_ms=view.clock_ms) for one in row.standbys)
+    return evolve(row, revision=row.revision + 1, is_ready=False, obstacle="", standbys=standbys)
+
+
+def shape(transaction: Transaction, command: ShapeSet) -> Effects:
+    """Create a set or change it."""
+    view = transaction.view
+    row = view.volume_sets.get(command.id)
+    _check_shape(view, row, command)
+    if row is None:
+        row = VolumeSet(id=command.id, names=(), owner=command.node_id, revision=0)
+    row = evolve(row, policy=command.policy, services=command.services)
+    return put_set(transaction, _changed(view, row, command.changes) if command.changes else row)
+
+
+def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
+    if row is None and len(view.volume_sets) >= MAX_SETS:
+        raise Invalid(f"the cluster has {MAX_SETS} sets of volumes with a standby, the limit")
+    if len({*(row.volumes if row else ()), *command.changes}) > MAX_VOLUMES:
+        raise Invalid(f"at most {MAX_VOLUMES} volumes can have a standby together")
+    for name in (command.id, *sorted(command.changes)):
+        if not NAME.fullmatch(name):
+            raise Invalid(f"{name!r:.100} is not a valid name of a volume")
+    for name in sorted(command.changes):
+        if (other := sets_by_volume(view).get(name)) is not None and other.id != command.id:
+            raise Conflict(f"{name} has a standby together with {other.title} already")
+    if row is not None and (row.is_ended or row.owner != command.node_id):
+        raise Conflict(f"{name_of(view, command.node_id)} does not own {row.title}")
+    if row is not None and command.changes and is_switching(row):
+        raise Conflict(f"a takeover of {row.title} is under way")
+
+
+def is_switching(row: VolumeSet) -> bool:
+    """Return whether a takeover is under way, or the new owner has yet to set up its data."""
+    return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
+
+
+def _changed(view: View, row: VolumeSet, changes: Mapping[str, Change]) -> VolumeSet:
+    names = {*row.names} - changes.keys() | {name for name in changes if changes[name].joins}
+    return evolve(
+        revised(view, row),
+        names=tuple(sorted(names)),
+        changes=dict(sorted({**row.changes, **changes}.items())),
+        changed_at=view.index,
+        base="",
+    )
+
+
+def set_standbys(transaction: Transaction, command: SetStandbys) -> Effects:
+    """Replace the standbys."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    if row.owner in command.node_ids or row.takeover is not None:
+        raise Conflict(f"the standbys of {row.title} cannot change now")
+    return put_set(transaction, with_standbys(view, row, command.node_ids))
+
+
+def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
+    """Record the owner's work on the present revision."""
+    row = find_set(transaction.view, command.id)
+    if row.is_ended or (row.owner, row.revision) != (command.node_id, command.revision):
+        raise Conflict(f"this report on {row.title} is outdated")
+    if command.obstacle:
+        return put_set(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
+    kept = [evolve(one, is_taken=True) if one.name in command.kept else one for one in row.kept]
+    if row.started_epoch < row.epoch:  # a new owner may lack the latest ones
+        kept = [one for one in kept if one.name in command.kept or not one.is_taken]
+    takeover = row.takeover
+    if takeover and takeover.number == command.takeover and is_snapshot_name(command.snapshot):
+        is_due = takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped
+        if is_due and not takeover.snapshot:
+            takeover = evolve(takeover, snapshot=command.snapshot)
+    row = evolve(row, kept=tuple(kept), takeover=takeover, obstacle="", changes={})
+    row = evolve(row, is_ready=True, started_epoch=row.epoch)
+    if row.is_ended:  # each volume has left the set, or was deleted
+        row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.owner))
+    return put_set(transaction, row)
+
+
+def report_dropped(transaction: Transaction, command: ReportDropped) -> Effects:
+    """Record that a node no longer has a copy."""
+    row = find_set(transaction.view, command.id)
+    dropped = tuple(one for one in row.dropped if one != command.node_id)
+    return put_set(transaction, evolve(row, dropped=dropped))
+
+
+def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
+    """Ask the owner for a snapshot. That of a release replaces the oldest of its kind."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    if row.is_ended or row.takeover is not None or not row.is_ready:
+        raise Conflict(f"{row.title} is being moved or set up", hint="meshswarm volume ls")
+    if max(len(command.label), len(command.stack)) > MAX_LABEL:
+        raise Invalid(f"the label of a snapshot has at most {MAX_LABEL} characters")
+    if not command.stack_revision and sum(not one.stack_revision for one in row.kept) >= MAX_KEPT:
+        raise Conflict(
+            f"{row.title} has {MAX_KEPT} snapshots, the limit", hint="meshswarm volume snapshot ls"
+        )
+    new = KeptSnapshot(
+        name=f"{KEPT_PREFIX}{view.index}-{view.clock_ms}",
+        label=command.label,
+        stack=command.stack,
+        stack_revision=command.stack_revision,
+        names=row.names,
+        at_ms=view.clock_ms,
+    )
+    kept = [*(one for one in row.kept if one.name != new.name), new]
+    old = [one for one in kept if one.stack_revision][:-KEPT_RELEASES]
+    put_set(transaction, evolve(row, kept=tuple(one for one in kept if one not in old)))
+    return ((new.name, "requested"),)
+
+
+def find_kept(row: VolumeSet, name: str) -> KeptSnapshot:
+    """Return the kept snapshot with this name. Raises `NotFound`."""
+    for one in row.kept:
+        if one.name == name:
+            return one
+    raise NotFound(f"{row.title} has no snapshot {name:.100}", hint="meshswarm volume snapshot ls")
+
+
+def drop_snapshot(transaction: Transaction, command: DropSnapshot) -> Effects:
+    """Let the nodes delete a kept snapshot."""
+    row = find_set(transaction.view, command.id)
+    gone = find_kept(row, command.name)
+    if row.takeover is not None and row.takeover.snapshot == gone.name:
+        raise Conflict(f"{row.title} is returning to that snapshot")
+    put_set(transaction, evolve(row, kept=tuple(one for one in row.kept if one != gone)))
+    return ((gone.name, "removed"),)
+
+
+def without_volumes(
+    view: View, node_id: NodeId, names: Set[str], *, deletes: bool, force: bool
+) -> list[VolumeSet]:
+    """Return the changed sets after a user has removed (`deletes`) or forgotten these volumes.
+
+    The owner keeps forgotten data aside.
+
+    :raises Conflict: if that would give up data for which a standby can take over.
+    """
+    found = []
+    for row in sorted_sets(view):
+        own = row.volumes & names if row.owner == node_id else frozenset()
+        if own and deletes:
+            if is_switching(row):
+                raise Conflict(f"a takeover of {row.title} is under way")
+            found.append(_changed(view, row, dict.fromkeys(own, Change.DELETE)))
+        elif own:
+            _check_forgetting(view, row, own, force=force)
+            found.append(evolve(row, names=(), changes={}, dropped=(*row.dropped, row.owner)))
+    return found
+
+
+def _check_forgetting(view: View, row: VolumeSet, names: Set[str], *, force: bool) -> None:
+    whole = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
+    if whole and not force:
+        raise Conflict(
+            f"{name_of(view, whole[0])} has a copy of {row.title}, which this would delete",
+            hint=f"to start from that copy: meshswarm volume takeover {min(names)}; "
+            "to give the data up, add --force",
+        )
+    if names != row.volumes:
+        raise Conflict(f"{row.title} have one standby together: name all of them")

@@ -1,0 +1,69 @@
+"""Find the set of a volume or a task, and the specs that move with a set."""
+
+from collections.abc import Mapping
+
+from meshswarm.errors import NotFound
+from meshswarm.formats.placeholders import partly_filled
+from meshswarm.ids import NodeId
+from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.task import Task
+from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_set import VolumeSet
+from meshswarm.store.view import View
+
+_recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
+"""The last table that was indexed, with its index. Each task with a volume asks for its set."""
+
+
+def sets_by_volume(view: View) -> Mapping[str, VolumeSet]:
+    """Return the set of each volume that is in one."""
+    global _recent
+    table, found = _recent
+    if table is not view.volume_sets:
+        found = {name: row for row in view.volume_sets.values() for name in row.volumes}
+        _recent = view.volume_sets, found
+    return found
+
+
+def sorted_sets(view: View) -> list[VolumeSet]:
+    """Return all sets, by id."""
+    return [view.volume_sets[key] for key in sorted(view.volume_sets)]
+
+
+def find_set(view: View, set_id: str) -> VolumeSet:
+    """Return the set with this id. Raises `NotFound`."""
+    row = view.volume_sets.get(set_id)
+    if row is None:
+        raise NotFound(f"there is no volume set {set_id:.100}", hint="meshswarm volume ls")
+    return row
+
+
+def set_of(view: View, task: Task) -> VolumeSet | None:
+    """Return the set whose volumes the task mounts on its node; None if it mounts none."""
+    if not view.volume_sets:
+        return None
+    sets, values = sets_by_volume(view), {".Service.Name": task.service_name}
+    values[".Task.Slot"] = str(task.slot)
+    for mount in view.spec_of(task).task.mounts:
+        if mount.kind is MountKind.VOLUME and mount.source:
+            row = sets.get(partly_filled(mount.source, values))
+            if row is not None and row.owner == task.node_id:
+                return row
+    return None
+
+
+def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
+    """Return the specs of the services and jobs that move with the set."""
+    found = []
+    for name in row.services:
+        if (job := view.job_named(name)) is not None:
+            found.append(job.spec.service)
+        elif (service := view.service_named(name)) is not None:
+            found.append(service.spec)
+    return found
+
+
+def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
+    """Return the specs whose images a node needs because it is a standby."""
+    rows = (row for row in sorted_sets(view) if row.standby(node_id) is not None)
+    return [spec.task for row in rows for spec in members_of(view, row)]

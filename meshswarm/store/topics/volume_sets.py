@@ -1,0 +1,167 @@
+"""Define the commands about volume sets, by who proposes them."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, frozen
+
+from meshswarm.ids import NodeId
+from meshswarm.model.volume_set import Change, CopyState, StandbyPolicy, TakeoverKind
+
+# --- users --------------------------------------------------------------------------------------
+
+
+@frozen(kw_only=True)
+class MoveSet:
+    """Move a set to a node without loss. Without a node, cancel the move."""
+
+    id: str
+    node_id: NodeId | None
+
+
+@frozen(kw_only=True)
+class AcceptLoss:
+    """Let a standby take over in this takeover, however old its copy is."""
+
+    id: str
+    takeover: int
+
+
+@frozen(kw_only=True)
+class KeepSnapshot:
+    """Let the owner take a snapshot and keep it. The effect has the snapshot's name."""
+
+    id: str
+    label: str = ""
+    stack: str = ""
+    stack_revision: int = 0
+
+
+@frozen(kw_only=True)
+class DropSnapshot:
+    """Delete a kept snapshot."""
+
+    id: str
+    name: str
+
+
+@frozen(kw_only=True)
+class RestoreSnapshot:
+    """Stop the set's tasks, and return to a kept snapshot. The present data is kept aside."""
+
+    id: str
+    name: str
+
+
+# --- controllers --------------------------------------------------------------------------------
+
+
+@frozen(kw_only=True)
+class ShapeSet:
+    """Create a set on `node_id`, or change its volumes, services or policy."""
+
+    id: str
+    node_id: NodeId
+    policy: StandbyPolicy
+    services: tuple[str, ...]
+    changes: Mapping[str, Change] = Factory(dict)
+
+
+@frozen(kw_only=True)
+class SetStandbys:
+    """Name a set's standbys. The other nodes remove their copies."""
+
+    id: str
+    node_ids: tuple[NodeId, ...]
+
+
+@frozen(kw_only=True)
+class BeginTakeover:
+    """Begin a takeover. One for a lost owner replaces any other."""
+
+    id: str
+    kind: TakeoverKind
+    target: NodeId | None = None
+    last_seen_ms: int = 0
+
+
+@frozen(kw_only=True)
+class NoteStopped:
+    """Record that no task uses the set any more, so that its owner takes the last snapshot."""
+
+    id: str
+    takeover: int
+
+
+@frozen(kw_only=True)
+class CancelTakeover:
+    """Let the owner's tasks start again. `message` says why a planned takeover has failed."""
+
+    id: str
+    takeover: int
+    message: str = ""
+
+
+@frozen(kw_only=True)
+class SwitchOwner:
+    """End a takeover: the node owns the set in a new epoch."""
+
+    id: str
+    takeover: int
+    node_id: NodeId
+
+
+# --- agents -------------------------------------------------------------------------------------
+
+
+@frozen(kw_only=True)
+class ReportOwner:
+    """Report that the owner has done the work of a revision, or why it cannot."""
+
+    id: str
+    node_id: NodeId
+    revision: int
+    obstacle: str = ""
+    kept: tuple[str, ...] = ()
+    """The kept snapshots that the owner has."""
+    takeover: int = 0
+    snapshot: str = ""
+    """The last snapshot in this planned takeover."""
+
+
+@frozen(kw_only=True)
+class ReportStandby:
+    """Report the state of a standby's copy. With `takeover`, offer the snapshot for it."""
+
+    id: str
+    node_id: NodeId
+    revision: int
+    state: CopyState
+    obstacle: str = ""
+    takeover: int = 0
+    snapshot: str = ""
+    age_ms: int | None = None
+    """How long ago the snapshot was known to have all writes; None if that is not known."""
+    silent_ms: int = 0
+    """How long ago the standby last heard the owner."""
+
+
+@frozen(kw_only=True)
+class ReportDropped:
+    """Report that a former standby or owner has removed its copy."""
+
+    id: str
+    node_id: NodeId
+
+
+UserSetCommand = MoveSet | AcceptLoss | KeepSnapshot | DropSnapshot | RestoreSnapshot
+SetReport = ReportOwner | ReportStandby | ReportDropped
+VolumeSetCommand = (
+    UserSetCommand
+    | SetReport
+    | ShapeSet
+    | SetStandbys
+    | BeginTakeover
+    | NoteStopped
+    | CancelTakeover
+    | SwitchOwner
+)
