@@ -6,15 +6,19 @@
 from meshswarm.control.nodes.drain import is_evacuated
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.schedule import home_of_task, why_nowhere
+from meshswarm.control.standby.takeovers import target_of
 from meshswarm.ids import NodeId
 from meshswarm.model.task import Task
+from meshswarm.model.volume_set import VolumeSet
+from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.view import View
 
 
 def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
     """Return the names of the node's tasks that are stopping, or that another host can take over.
 
-    Successors on hosts that shut down too do not count, so such hosts never wait for each other.
+    The volumes that a standby can take over follow. Successors on hosts that shut down too do not
+    count, so such hosts never wait for each other.
     """
     state = PassState(view, view.clock_ms)
     running = (task for task in view.tasks_on(node_id) if not task.status.state.is_terminal)
@@ -22,7 +26,12 @@ def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
         f"{task.service_name}.{task.slot}"
         for task in running
         if not task.is_live or (is_evacuated(view, task) and _has_a_way_out(state, task))
-    )
+    ) + [row.title for row in sorted_sets(view) if row.owner == node_id and _can_leave(view, row)]
+
+
+def _can_leave(view: View, row: VolumeSet) -> bool:
+    """Return whether a standby is taking the set over, or is about to."""
+    return row.takeover is not None or (not row.failure and target_of(view, row) is not None)
 
 
 def _has_a_way_out(state: PassState, task: Task) -> bool:

@@ -51,6 +51,12 @@ def can_run(members: list[ServiceSpec]) -> Callable[[Node], bool]:
     )
 
 
+def is_open(node: Node) -> bool:
+    """Return whether the node takes new work."""
+    is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
+    return node.state is NodeState.READY and is_active
+
+
 def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[NodeId]:
     view = state.view
     is_able = can_run(members_of(view, row))
@@ -77,8 +83,7 @@ def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
     standby, pool = row.standby(node.id), node.description.volume_pool
     is_full = pool is not None and bool(pool.low_space)
     if standby is None:
-        is_open = node.state is NodeState.READY and node.availability is Availability.ACTIVE
-        return is_open and not is_full
+        return is_open(node) and not is_full
     if node.availability is Availability.DRAIN or (is_full and standby.obstacle):
         return False
     if node.state is not NodeState.DOWN:

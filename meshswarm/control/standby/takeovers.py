@@ -11,7 +11,7 @@ from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessP
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.shapes import stop_tasks
-from meshswarm.control.standby.standbys import can_run
+from meshswarm.control.standby.standbys import can_run, is_open
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
@@ -144,27 +144,26 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     if row.failure and state.now_ms < row.failed_ms + PAUSE_MS:
         state.wake(row.failed_ms + PAUSE_MS)
         return
+    if owner.state in _UP and (target := target_of(view, row)) is not None:
+        state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target))
+
+
+def target_of(view: View, row: VolumeSet) -> NodeId | None:
+    """Return the standby to which the set can move now. A job's run may finish first."""
+    users = tasks_using(view, row.owner, row.volumes)
+    if not row.is_ready or any(task.service_id in view.runs for task in users):
+        return None
     is_able = can_run(members_of(view, row))
     whole = (view.nodes.get(one.node_id) for one in row.standbys if one.state is CopyState.WHOLE)
-    targets = [
-        node.id
-        for node in whole
-        if node and _is_open(node) and is_able(node) and row.moves_to in (None, node.id)
-    ]
-    is_busy = any(task.service_id in view.runs for task in tasks_using(view, owner.id, row.volumes))
-    if targets and row.is_ready and owner.state in _UP and not is_busy:
-        state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=targets[0]))
+    able = (node.id for node in whole if node and is_open(node) and is_able(node))
+    return next((node_id for node_id in able if row.moves_to in (None, node_id)), None)
 
 
 def _must_leave(view: View, row: VolumeSet, owner: Node) -> bool:
-    if owner.availability is Availability.DRAIN:
+    if owner.availability is Availability.DRAIN or owner.is_shutting_down:
         return True
     is_judged = owner.description.keeps_sets and bool(owner.description.runtimes)
     return is_judged and not can_run(members_of(view, row))(owner)
-
-
-def _is_open(node: Node) -> bool:
-    return node.state is NodeState.READY and node.availability is Availability.ACTIVE
 
 
 def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
