@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from attrs import Factory, frozen
 
+from meshswarm.agent.fence.interface import Fence
 from meshswarm.agent.host_facts import describe
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
@@ -31,3 +32,5 @@ class Surroundings:
     calls: Callable[[str, int], Calls] = Calls
     """Makes a group of threads for blocking calls, from its name and its size."""
     describe: Describe = describe
+    fence: Fence | None = None
+    """Replaces the host's watchdog. An agent whose runtimes are replaced has no other fence."""
