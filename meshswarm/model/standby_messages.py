@@ -9,6 +9,16 @@ from meshswarm.ids import NodeId
 POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
 """The agents' methods. Standbys call the first two on the owner, and clients call the third."""
 
+ASIDES = "standby.asides"
+"""A client's call without a body. The answer is a list of `Aside`, the newest first."""
+
+READ_ASIDE = "standby.read_aside"
+"""A client's stream with an `AsideOrder`. Each chunk has a piece of the volume's tar archive as its
+payload. The last chunk has no payload, and the archive's length as its body."""
+
+REMOVE_ASIDE = "standby.remove_aside"
+"""A client's call with an `AsideOrder`. It can be repeated."""
+
 
 @frozen(kw_only=True)
 class Holding:
@@ -56,3 +66,25 @@ class CopyStatus:
     """How long ago the copy was known to have all writes; None if that is not known."""
     received_bytes: int = 0
     """How much of the snapshot that is under way has arrived."""
+
+
+@frozen(kw_only=True)
+class Aside:
+    """A former owner's last data of a set. The node keeps it until a user removes it."""
+
+    id: str
+    """Identifies it on its node."""
+    set_id: str
+    epoch: int
+    volumes: tuple[str, ...]
+    at_ms: int
+    """When the node set it aside, by its wall clock."""
+
+
+@frozen(kw_only=True)
+class AsideOrder:
+    """A client's request about an aside. Its key must be allowed to use each of `volumes`."""
+
+    id: str
+    volumes: tuple[str, ...]
+    """The one volume to read; or all volumes of the aside, to remove it."""

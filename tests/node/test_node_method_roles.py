@@ -15,21 +15,23 @@ from tests.support.patience import PATIENCE_S
 from tests.support.samples import sample
 
 LOWEST_ROLE = {
-    AccessRole.VIEW: "backup.list disk.list registry.copies",
+    AccessRole.VIEW: "backup.list disk.list registry.copies standby.asides standby.status",
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
         "image.fetch image.put paths.look registry.check "
-        "restore.discard restore.put restore.stage"
+        "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
     AccessRole.ADMIN: "image.tidy",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
-        "registry.digest registry.prefetch transfer.describe transfer.send transfer.work"
+        "registry.digest registry.prefetch standby.poll standby.send "
+        "transfer.describe transfer.send transfer.work"
     ),
 }
 """The methods by the lowest role that may use them. Those under None are for no client."""
 
 FOR_WORKERS = {"backup.make", "image.offer", "image.read", "transfer.describe", "transfer.send"}
+FOR_WORKERS |= {"standby.poll", "standby.send"}
 
 
 def callers():

@@ -1,9 +1,19 @@
-"""Let a worker read a volume set of another node only while it is a standby of that set."""
+"""Say who may read volume sets: their standbys, and the clients whose stacks own the volumes."""
 
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Denied
+from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.model.standby_messages import POLL, SEND, STATUS
+from meshswarm.model.standby_messages import (
+    ASIDES,
+    POLL,
+    READ_ASIDE,
+    REMOVE_ASIDE,
+    SEND,
+    STATUS,
+    AsideOrder,
+)
+from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.view import View
 
 
@@ -13,8 +23,26 @@ def _speaks_for_itself(view: View, call: NodeCall) -> None:
         raise Denied(f"{call.peer.name} may only ask for its own copies")
 
 
+def _check_volumes(view: View, call: NodeCall) -> None:
+    """The node checks that the order touches no other volumes than those that it names."""
+    volumes = codec.structure(call.body, AsideOrder).volumes
+    if call.peer.access.stacks and not volumes:
+        raise Denied(f"{call.peer.name} may only use the volumes of its stacks")
+    check_stacks(
+        [Touched("volume", one) for one in volumes], call.peer.name, call.peer.access, view
+    )
+
+
 METHODS = {
     POLL: NodeMethod(check_worker=_speaks_for_itself),
     SEND: NodeMethod(check_worker=_speaks_for_itself),
     STATUS: NodeMethod(need=Need(AccessRole.VIEW)),
+    ASIDES: NodeMethod(need=Need(AccessRole.VIEW)),
+    READ_ASIDE: NodeMethod(
+        need=Need(AccessRole.DEPLOY, "reading data that is kept aside"), check_client=_check_volumes
+    ),
+    REMOVE_ASIDE: NodeMethod(
+        need=Need(AccessRole.DEPLOY, "removing data that is kept aside"),
+        check_client=_check_volumes,
+    ),
 }
