@@ -30,6 +30,7 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import LostNode, Mount, MountKind
+from meshswarm.model.volume_set import StandbyPolicy
 from tests.compose.loading import in_service, loaded, service
 
 FULL = """\
@@ -69,7 +70,7 @@ services:
     x-meshswarm:
       priority: 5
       max_unavailable: 1
-      volumes: {on_lost_node: empty}
+      volumes: {on_lost_node: empty, standby: 2, max_loss: 30s}
       placement:
         strategy: binpack
         max_skew: 2
@@ -105,6 +106,7 @@ FULL_SPEC = StackSpec(
             priority=5,
             max_unavailable=1,
             on_lost_node=LostNode.EMPTY,
+            standby=StandbyPolicy(copies=2, max_loss_s=30),
             task=TaskSpec(
                 image="nginx:1.28",
                 networks=(NetworkUse(name="shop_default"),),

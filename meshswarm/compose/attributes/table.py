@@ -38,6 +38,7 @@ from meshswarm.compose.convert import (
     networks,
     placements,
     ports,
+    standby,
     volumes_from,
 )
 from meshswarm.compose.convert.host_labels import shared_path
@@ -204,6 +205,7 @@ _SERVICE: _Rows = (
         choice({one.value: one for one in LostNode}),
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
     ),
+    *_under("x-meshswarm", *standby.ATTRIBUTES),
     _yes(
         "x-meshswarm.volumes.shared_paths",
         list_of(shared_path),

@@ -31,6 +31,7 @@ from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.placements import devices_of, placement_of
+from meshswarm.compose.convert.standby import standby_of
 from meshswarm.compose.convert.update_order import with_usual_order
 from meshswarm.compose.convert.written_paths import with_made_paths
 from meshswarm.compose.diagnostics import Unfit
@@ -159,6 +160,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
         max_unavailable=missing,
         max_unavailable_percent=missing_percent,
         on_lost_node=volumes.get("on_lost_node", LostNode.WAIT) if volumes else LostNode.WAIT,
+        standby=standby_of(volumes),
         endpoint_mode=deploy.get("endpoint_mode", EndpointMode.VIP),
         update=_update_policy(section, deploy, "update_config"),
         rollback=_update_policy(section, deploy, "rollback_config"),

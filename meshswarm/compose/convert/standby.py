@@ -1,0 +1,53 @@
+"""Read `x-meshswarm.volumes.standby` and `max_loss`."""
+
+from meshswarm.compose.attributes.located_value import Cursor, Section
+from meshswarm.compose.attributes.notation import Rows, yes
+from meshswarm.compose.attributes.value_types import duration, flag, whole
+from meshswarm.compose.diagnostics import Unfit
+from meshswarm.model.volume_set import MAX_COPIES, StandbyPolicy
+
+MIN_LOSS_S = 5.0
+"""The smallest `max_loss`. A healthy copy lacks a few seconds, so less would never take over."""
+
+
+def _copies(cursor: Cursor) -> int:
+    """Read the number of copies: true is 1, and false is 0."""
+    try:
+        return int(flag(cursor))
+    except Unfit:
+        if not str(cursor.scalar()).lstrip("-").isdecimal():
+            raise Unfit(f"must be true, false or a number of copies up to {MAX_COPIES}") from None
+    return int(whole(0, MAX_COPIES, outside=Unfit)(cursor))
+
+
+def _max_loss(cursor: Cursor) -> float:
+    if (seconds := duration(cursor)) < MIN_LOSS_S:
+        raise Unfit(f"must be at least {MIN_LOSS_S:g}s, because every copy lacks a few seconds")
+    return seconds
+
+
+ATTRIBUTES: Rows = (
+    yes(
+        "volumes.standby",
+        _copies,
+        f"true, or a number up to {MAX_COPIES}: other nodes keep copies of the named volumes, "
+        "and take over when the node is lost",
+    ),
+    yes(
+        "volumes.max_loss",
+        _max_loss,
+        "A copy that lacks more writes takes over only after `volume takeover`; 1m by default",
+    ),
+)
+
+
+def standby_of(volumes: Section | None) -> StandbyPolicy | None:
+    """Return the request in `x-meshswarm.volumes`; None if the service asks for no copies."""
+    if volumes is None:
+        return None
+    if "max_loss" in volumes.places and "standby" not in volumes.places:
+        volumes.at("max_loss").fault("has no effect without copies; add `standby: true`")
+    if not (copies := volumes.get("standby")):
+        return None
+    loss_s = volumes.get("max_loss", StandbyPolicy().max_loss_s)
+    return StandbyPolicy(copies=copies, max_loss_s=loss_s)
