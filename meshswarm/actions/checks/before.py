@@ -23,6 +23,7 @@ TABLES = (
     Table.RUNS,
     Table.NODES,
     Table.HELD_VOLUMES,
+    Table.VOLUME_SETS,
     Table.NETWORKS,
     Table.HTTP_ENTRIES,
     Table.OWNERS,

@@ -37,6 +37,7 @@ TABLES = (
     Table.RUNS,
     Table.JOBS,
     Table.HELD_VOLUMES,
+    Table.VOLUME_SETS,
     Table.VOLUME_TRANSFERS,
     Table.NETWORKS,
 )

@@ -30,6 +30,7 @@ TABLES = (
     Table.JOBS,
     Table.IMAGES,
     Table.HELD_VOLUMES,
+    Table.VOLUME_SETS,
     Table.VOLUME_TRANSFERS,
 )
 """The tables that a view needs for these questions."""

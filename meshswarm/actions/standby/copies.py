@@ -1,0 +1,99 @@
+"""Ask the nodes what only they know: the lag of their copies, and the data that they keep aside."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from typing import TypeVar
+
+from meshswarm.client import Client
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.requests import whole_of
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.standby_messages import (
+    ASIDES,
+    READ_ASIDE,
+    REMOVE_ASIDE,
+    STATUS,
+    Aside,
+    AsideOrder,
+    CopyStatus,
+)
+from meshswarm.store.view import View
+
+T = TypeVar("T")
+
+ANSWER_S = 3.0
+"""How long a node may take to answer a question."""
+
+REMOVE_S = 120.0
+"""How long a node may take to remove data that it has kept aside."""
+
+Statuses = Mapping[tuple[str, NodeId], CopyStatus]
+"""The status of copies, by the id of the set and the standby's node."""
+
+
+async def copy_statuses(client: Client, view: View) -> Statuses:
+    """Return the status of each copy whose node answers within `ANSWER_S`.
+
+    `view` needs the nodes and the volume sets. Without a set, no node is asked.
+    """
+    ids = {one.node_id for row in view.volume_sets.values() for one in row.standbys}
+    nodes = (view.nodes[one] for one in ids if one in view.nodes)
+    answers, _ = await _ask(client, nodes, STATUS, dict[str, CopyStatus])
+    return {(key, on): one for on, found in answers.items() for key, one in found.items()}
+
+
+async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], dict[str, str]]:
+    """Return the data that nodes keep aside, the newest first, and why others gave no answer."""
+    nodes = (node for node in view.nodes.values() if node.description.keeps_sets)
+    answers, silent = await _ask(client, nodes, ASIDES, list[Aside])
+    found = [(view.nodes[on], one) for on, own in answers.items() for one in own]
+    return sorted(found, key=lambda pair: (-pair[1].at_ms, pair[0].name)), silent
+
+
+async def read_aside(
+    client: Client, node: Node, aside: Aside, volume: str
+) -> AsyncGenerator[bytes, None]:
+    """Yield the tar archive of a volume that is kept aside. Raises `Unavailable` if it is cut."""
+    order = codec.unstructure(AsideOrder(id=aside.id, volumes=(volume,)))
+    length, announced = 0, None
+    async with (await client.reach(node.id)).stream(READ_ASIDE, order) as chunks:
+        async for chunk in chunks:
+            if (announced := chunk.body) is None:
+                length += len(piece := whole_of(chunk))
+                yield piece
+    if announced != length:
+        raise Unavailable(f"{node.name} has not sent all of {volume}", hint="try again")
+
+
+async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
+    """Delete data that is kept aside, with all of its volumes."""
+    order = codec.unstructure(AsideOrder(id=aside.id, volumes=aside.volumes))
+    await (await client.reach(node.id)).call(REMOVE_ASIDE, order, timeout_s=REMOVE_S)
+
+
+async def _ask(
+    client: Client, nodes: Iterable[Node], method: str, kind: type[T]
+) -> tuple[dict[NodeId, T], dict[str, str]]:
+    """Ask all nodes at once. Return the answers, and by their names why the others gave none."""
+    answers: dict[NodeId, T] = {}
+    silent: dict[str, str] = {}
+
+    async def ask(node: Node) -> None:
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                reply = await (await client.reach(node.id)).call(method, None, timeout_s=ANSWER_S)
+            answers[node.id] = codec.structure(reply.body, kind, lenient=True)
+        except TimeoutError:
+            silent[node.name] = f"it took more than {ANSWER_S:g} s"
+        except MeshswarmError as error:
+            silent[node.name] = error.message
+
+    async with asyncio.TaskGroup() as group:
+        for node in nodes:
+            if node.state is NodeState.DOWN:
+                silent[node.name] = "it is down"
+            else:
+                group.create_task(ask(node), name=f"ask {node.name}")
+    return answers, silent
