@@ -94,6 +94,20 @@ def _is_ipv4_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> Non
         raise ValueError(f"'{attribute.name}' must be an IPv4 address: {value!r}") from error
 
 
+def _is_absolute(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    if not value.startswith("/"):
+        raise ValueError(f"'{attribute.name}' must be an absolute path: {value!r}")
+
+
+def _is_absolute_or_empty(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    _is_absolute(None, attribute, value or "/")
+
+
+def _is_pool_size(_: object, attribute: "Attribute[Any]", value: Any) -> None:
+    if value != 0 and value < 256 << 20:
+        raise ValueError(f"'{attribute.name}' must be 0, or at least 256 MiB: {value}")
+
+
 def _are_powers(_: object, attribute: "Attribute[Any]", value: Any) -> None:
     unknown = [name for name in value if name not in POWERS]
     if unknown:
@@ -209,6 +223,9 @@ class AgentSection:
     """A disk is low if its free space is below both `low_disk_bytes` and this share of its size."""
     files_dir: str = ""
     """Empty means a folder on one of the host's usual tmpfs."""
+    volume_pool_dir: str = field(default="/var/lib/meshswarm-volumes", validator=_is_absolute)
+    volume_pool_device: str = field(default="", validator=_is_absolute_or_empty)
+    volume_pool_max_bytes: int = field(default=0, validator=_is_pool_size)
 
 
 @frozen(kw_only=True)

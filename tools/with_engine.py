@@ -24,6 +24,7 @@ PACKAGES = {
     "dockerd": "docker.io",
     "busybox": "busybox-static",
     "nft": "nftables",
+    "btrfs": "btrfs-progs",
     "conntrack": "conntrack",
     "musl-gcc": "musl-tools",
     "pebble": "pebble",

@@ -36,6 +36,12 @@ class AgentSettings:
     files_dir: str = ""
     """Where configs and secrets of tasks are kept in memory; if empty, on one of the host's usual
     tmpfs."""
+    volume_pool_dir: str = "/var/lib/meshswarm-volumes"
+    """The folder below which the node keeps volumes that have a standby."""
+    volume_pool_device: str = ""
+    """A device for these volumes; if empty, they lie in that folder's btrfs or in a file there."""
+    volume_pool_max_bytes: int = 0
+    """The size beyond which that file does not grow; 0 for no limit."""
     beat_ms: int = field(default=1_000, validator=ge(50))
     """Time between two heartbeats to the manager."""
 

@@ -1,5 +1,7 @@
 """Create the features' parts on a node's agent."""
 
+from attrs import evolve
+
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.entry.traffic import ANSWERING
@@ -8,11 +10,14 @@ from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import serve_paths
+from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.mesh.node_links import serve_call
+from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.volume_set import PoolFacts
 
 
 def add_agent_features(agent: Agent) -> None:
@@ -22,7 +27,9 @@ def add_agent_features(agent: Agent) -> None:
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
     _add_images(agent)
-    _add_volumes(agent, _add_prefetching(agent))
+    fetch = _add_prefetching(agent)
+    _add_volumes(agent, fetch)
+    _add_standby(agent, fetch)
     _add_entry(agent)
 
 
@@ -86,6 +93,22 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> None:
         fetch,
     )
     agent.parts["volumes"] = transfers.run
+
+
+def _add_standby(agent: Agent, fetch: Fetch | None) -> None:
+    """Let the node keep volume sets. Without `fetch`, it has no engine."""
+    if fetch is None:
+        agent.describers.append(_without_pool)
+        return
+    from meshswarm.features.standby.agent.btrfs.wiring import add_pool
+
+    keeper = SetKeeper(agent, add_pool(agent), None, fetch)
+    agent.supervisor.volume_sets = keeper
+    agent.parts["volume sets"] = keeper.run
+
+
+async def _without_pool(facts: NodeDescription) -> NodeDescription:
+    return evolve(facts, volume_pool=PoolFacts(obstacle="the node runs no containers"))
 
 
 def _add_entry(agent: Agent) -> None:

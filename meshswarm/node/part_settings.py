@@ -88,6 +88,9 @@ def agent_settings_of(settings: Settings) -> AgentSettings:
         low_disk_bytes=settings.agent.low_disk_bytes,
         low_disk_percent=settings.agent.low_disk_percent,
         files_dir=settings.agent.files_dir,
+        volume_pool_dir=settings.agent.volume_pool_dir,
+        volume_pool_device=settings.agent.volume_pool_device,
+        volume_pool_max_bytes=settings.agent.volume_pool_max_bytes,
         beat_ms=settings.liveness.beat_ms,
     )
 

@@ -30,7 +30,7 @@ CLONE_NEWNS = 0x00020000
 
 ENGINE = ("docker.io", "docker-cli", "docker-buildx", "ca-certificates")
 MANUAL = ("python3-venv", "nftables", "iproute2", "conntrack", "wireguard-tools", "ufw")
-BASE = (*ENGINE, *MANUAL, "busybox-static", "procps")
+BASE = (*ENGINE, *MANUAL, "btrfs-progs", "busybox-static", "procps")
 
 APT_SETTINGS = Path("/etc/apt/apt.conf.d")
 BORROWED = ("/etc/resolv.conf", "/etc/hosts")

@@ -187,6 +187,10 @@ class Engine:
         """`kill -9` to a process of the host, by the number that it has there."""
         self._inside("kill", "-KILL", str(pid))
 
+    def shell(self, command: str) -> str:
+        """Return the output of a shell command that sees the host's mounts."""
+        return self._inside("sh", "-c", command)
+
     def docker(self, *arguments: str) -> str:
         """What `docker ARGUMENTS` prints of this engine."""
         command = ["docker", "-H", self.url, *arguments]
@@ -217,8 +221,9 @@ class Engine:
         self._daemon.wait(STOP_S)
         self._daemon = None
 
-    def _inside(self, *command: str) -> None:
-        subprocess.run([*self._entering(), *command], check=True, capture_output=True)
+    def _inside(self, *command: str) -> str:
+        entered = [*self._entering(), *command]
+        return subprocess.run(entered, check=True, capture_output=True, text=True).stdout
 
     def _entering(self) -> Sequence[str]:
         assert self._first is not None, "it was booted"

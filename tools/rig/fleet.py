@@ -45,8 +45,13 @@ class Fleet:
     """Hosts that are managers and workers at once; made by `fleet`."""
 
     def __init__(
-        self, rig: Rig, live_restore: Collection[str], environment: Mapping[str, str]
+        self,
+        rig: Rig,
+        live_restore: Collection[str],
+        environment: Mapping[str, str],
+        has_pools: bool = False,
     ) -> None:
+        self._has_pools = has_pools
         self.rig = rig
         self.names = [host for host in rig.hosts if host != CLIENTS]
         self.folder = rig.scratch
@@ -98,7 +103,12 @@ class Fleet:
     def start_node(self, host: str, **variables: str) -> None:
         """Start the host's node, with further variables; does not wait for it."""
         command = [sys.executable, "-m", "meshswarm", "node", "start"]
-        own = {"MESHSWARM_AGENT_DOCKER_HOST": self.engines[host].url}
+        if self._has_pools:  # as under systemd; so the node's mounts end with it
+            command = ["unshare", "--mount", *command]
+        own = {
+            "MESHSWARM_AGENT_DOCKER_HOST": self.engines[host].url,
+            "MESHSWARM_AGENT_VOLUME_POOL_DIR": str(self.folder / f"{host}.volumes"),
+        }
         with (self.folder / f"{host}.log").open("ab") as log:
             self._nodes[host] = self.rig.spawn(
                 host,
@@ -150,10 +160,14 @@ def fleet(
     live_restore: Collection[str] = (),
     environment: Mapping[str, str] | None = None,
     daemon: Mapping[str, object] | None = None,
+    has_pools: bool = False,
 ) -> Iterator[Fleet]:
-    """These hosts, booted, and this thread on a further one; all of it is gone afterwards."""
+    """These hosts, booted, and this thread on a further one; all of it is gone afterwards.
+
+    Volumes with a standby need `has_pools`. The nodes then see no mount that a test makes later.
+    """
     with raised(*names, CLIENTS) as rig, rig.entered(CLIENTS):
-        made = Fleet(rig, live_restore, environment or {})
+        made = Fleet(rig, live_restore, environment or {}, has_pools)
         for engine in made.engines.values():
             engine.settings |= daemon or {}
         made.boot(*names)

@@ -295,6 +295,8 @@ def remove(run: str) -> None:
     remove_groups(f"meshswarm-rig-{run}")
     scratch = folder / "scratch"
     if scratch.is_symlink():
+        for mounted in _mounted_below(scratch.readlink()):  # volume pools
+            _run("umount", "--lazy", mounted)
         shutil.rmtree(scratch.readlink(), ignore_errors=True)
     shutil.rmtree(folder, ignore_errors=True)
 

@@ -100,8 +100,9 @@ class VolumeData:
         return await self._call(engine.tasks_mounting, name, may_run)
 
     async def check_plain(self, name: str) -> None:
-        """Raise unless the volume exists, and its data lies in the engine's own folder."""
-        if not _is_plain(await self._inspect(name)):
+        """Raise unless the volume exists, and its data lies in the engine's folder or a pool."""
+        found = await self._inspect(name)
+        if not folders.is_plain(found) and not folders.in_set(found):
             raise Invalid(
                 f"{name} on {self.node_name} has a driver or options that keep its data outside "
                 "the engine"
@@ -173,6 +174,8 @@ class VolumeData:
         await self.check_unused(name)
         self._warn_readers(name)
         if source is None:  # the engine cannot delete single files
+            if await self.labels(name) is not None and await self._folder(name):
+                raise Conflict(f"{name} has a standby, and a restore of it needs GNU tar")
             await self.remove(name)
         await self.create(name, labels)
         if source is not None and (folder := await self._folder(name)) is not None:
@@ -197,7 +200,7 @@ class VolumeData:
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * PIECE_BYTES)
 
         def run() -> None:
-            with theirs, _translated(f"{failure} on {self.node_name}"):
+            with theirs, translated(f"{failure} on {self.node_name}"):
                 work(theirs)
 
         thread = ThreadPoolExecutor(1, "volume stream")
@@ -220,7 +223,8 @@ class VolumeData:
 
     async def _folder(self, name: str) -> Path | None:
         found = await self._inspect(name)
-        return Path(found["Mountpoint"]) if self._root and _is_plain(found) else None
+        is_reachable = self._root and folders.is_plain(found)
+        return Path(found["Mountpoint"]) if is_reachable else folders.in_set(found)
 
     async def _engine(self) -> "VolumeEngine":
         async with self._connecting:
@@ -244,19 +248,21 @@ class VolumeData:
             self._connected.close()
 
     async def _call(self, work: Callable[..., T], *arguments: object) -> T:
-        with _translated(self.node_name):
+        with translated(self.node_name):
             return await self._calls.finish(work, *arguments)
 
 
 @contextmanager
-def _translated(where: str) -> Iterator[None]:
+def translated(where: str) -> Iterator[None]:
     """Raise `Unavailable` for failures that may pass, and `Conflict` for the others."""
     try:
         yield
     except RuntimeFailure as failure:
         kind = Unavailable if failure.reason is Reason.RUNTIME_UNAVAILABLE else Conflict
         raise kind(f"{where}: {failure.message}") from failure
-    except (Conflict, OSError, tarfile.TarError) as error:
+    except Conflict as error:
+        raise Conflict(f"{where}: {error.message}", hint=error.hint) from error
+    except (OSError, tarfile.TarError) as error:
         raise Conflict(f"{where}: {error}") from error
 
 
@@ -271,7 +277,3 @@ async def _receive(connection: socket.socket) -> bytes:
 
 def _tail(before: bytes, piece: bytes) -> bytes:
     return (before + piece[-len(_END) :])[-len(_END) :]
-
-
-def _is_plain(volume: Mapping[str, Any]) -> bool:
-    return volume["Driver"] == "local" and not volume.get("Options")

@@ -10,9 +10,10 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from meshswarm.errors import Conflict, Unavailable
 
@@ -33,6 +34,20 @@ QUOTED_BYTES = 400
 
 _SHRUNK = re.compile(rb".*?tar: (.*): File shrank by [0-9]+ bytes?; padding with zeros$")
 
+_IN_SET = re.compile(r"/.+/pool/sets/[^/]+/live/volumes/([^/]+)")
+
+
+def is_plain(volume: Mapping[str, Any]) -> bool:
+    """Return whether the engine keeps the data of the described volume in its own folder."""
+    return volume["Driver"] == "local" and not volume.get("Options")
+
+
+def in_set(volume: Mapping[str, Any]) -> Path | None:
+    """Return the folder in a node's volume pool that the volume shows; None for other volumes."""
+    found = _IN_SET.fullmatch((volume.get("Options") or {}).get("device", ""))
+    is_shown = found and volume["Driver"] == "local" and found[1] == volume["Name"]
+    return Path(found[0]) if found and is_shown else None
+
 
 def is_possible() -> bool:
     """Return whether this process may give files to any owner, and the host has GNU tar."""
@@ -46,9 +61,13 @@ def pack(folder: Path, is_still: bool, output: socket.socket) -> None:
 
     :raises Unavailable: if a file shrinks while it is read, since tar fills it up with zeros.
     """
+    _run(*packing(folder), stdout=output.fileno(), fine=0 if is_still else FILES_CHANGED)
+
+
+def packing(folder: Path) -> tuple[str, ...]:
+    """Return the command that prints the folder's archive."""
     options = ("--create", "--format=posix", "--sparse", "--warning=no-file-ignored")
-    fine = 0 if is_still else FILES_CHANGED
-    _run(*_TAR, *options, f"--directory={folder}", ".", stdout=output.fileno(), fine=fine)
+    return (*_TAR, *options, f"--directory={folder}", ".")
 
 
 def unpack(folder: Path, source: socket.socket) -> None:

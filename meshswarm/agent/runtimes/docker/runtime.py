@@ -126,7 +126,7 @@ class DockerRuntime:
         self._images = Images(self._engine, self._change, self._pulls)
         self.pinned = PinnedImages(self._engine, self._change, self._images)
         self.registries = self._images.registries
-        self._volumes = Volumes(*calls, cluster_id, node_id, self._node_name, folders_file)
+        self.volumes = Volumes(*calls, cluster_id, node_id, self._node_name, folders_file)
         self.seeds = Seeds(self._engine, self._changes, self.board, cluster_id, node_id)
         self._pre_start = PreStart(
             self._engine,
@@ -141,7 +141,7 @@ class DockerRuntime:
             {
                 "containers of `pre_start`": self._pre_start.sweep,
                 "networks": self._networks.sweep,
-                "volumes": self._volumes.sweep,
+                "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
                 "permits": self._permits.sweep,
             }
@@ -264,7 +264,7 @@ class DockerRuntime:
         limits.check_powers(assignment.spec, self._forbidden)  # before any volume is filled
         files = self._files.files(self.kind, assignment.task.id)
         async with (
-            self._volumes.promised(assignment, declared) as (named, warnings),
+            self.volumes.promised(assignment, declared) as (named, warnings),
             self.seeds.sown(named, files) as sown,
         ):
             return descriptions.warned(await self._create_container(sown), warnings)
@@ -399,7 +399,7 @@ class DockerRuntime:
                 await self._change(self._engine.remove, held.runtime_id)
                 self.watch.forget(held)
                 self.early.forget(task_id)
-            if self._networks.has_used or self._volumes.has_named:
+            if self._networks.has_used or self.volumes.has_named:
                 self._sweeper.look_soon()
 
     async def execute(self, task_id: TaskId, argv: Sequence[str], timeout_s: float) -> Executed:

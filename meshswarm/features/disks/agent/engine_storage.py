@@ -18,6 +18,7 @@ from meshswarm.agent.runtimes.docker.engine.clients import has_containerd_store
 from meshswarm.agent.runtimes.docker.engine.connection import EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import instant_ms
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL
+from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
 from meshswarm.model.disk_use import Holder, Item, ItemKind
 from meshswarm.model.task import Reason
@@ -84,7 +85,8 @@ class EngineStorage(EngineConnection):
         for one in usage.get("Images") or ():
             sizes[ItemKind.IMAGE, one["Id"]] = one["Size"] - max(0, one.get("SharedSize", 0))
         for one in usage.get("Volumes") or ():
-            sizes[ItemKind.VOLUME, one["Name"]] = (one.get("UsageData") or {}).get("Size", -1)
+            told, folder = (one.get("UsageData") or {}).get("Size", -1), folders.in_set(one)
+            sizes[ItemKind.VOLUME, one["Name"]] = folders.size_of(folder) if folder else told
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
             self._fresh_until_s = began_s + REUSE * took_s
@@ -131,10 +133,10 @@ class EngineStorage(EngineConnection):
                 id=one["Name"],
                 holders=holders.get(one["Name"], ()),
                 is_own=self._is_own(one),
-                is_local=one["Driver"] == "local" and not one.get("Options"),
+                is_local=folders.is_plain(one) or bool(folders.in_set(one)),
                 slot=_slot_of(one.get("Labels") or {}),
                 driver=one["Driver"],
-                path=one.get("Mountpoint", ""),
+                path=str(folders.in_set(one) or one.get("Mountpoint", "")),
                 created_at_ms=instant_ms(one.get("CreatedAt", "")) or 0,
             )
             for one in found

@@ -24,6 +24,7 @@ from meshswarm.agent.runtimes.docker.containers.limits import SUBPATH_SINCE
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.volumes.filling import TARGET, Filling
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.file import FileForm
 from meshswarm.model.image_messages import PIECE_BYTES, megabytes
@@ -175,7 +176,8 @@ class Seeds:
         """Return the mounts that give a container the volume's `subpath` in this engine."""
         if not version_lt(self._engine.traits().api_version, SUBPATH_SINCE[0]):
             return [volume]
-        folder = (self._engine.volume(str(volume.source)) or {}).get("Mountpoint")
+        found = self._engine.volume(str(volume.source))
+        folder = found and (folders.in_set(found) or found.get("Mountpoint"))
         if not folder:
             raise RuntimeFailure(Reason.MOUNT_FAILED, "the engine does not say where it lies")
         part = Mount(

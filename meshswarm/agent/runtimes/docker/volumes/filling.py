@@ -22,6 +22,7 @@ from attrs import evolve
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK, Engine
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.volumes import folders
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import ARCHIVE_ROOT, Mount
 
@@ -123,6 +124,13 @@ class Filling:
                     engine.remove(self._helper)
 
     def _undo(self) -> None:
+        found = self._engine.volume(self._name)
+        if folder := found and folders.in_set(found):  # removing such a volume deletes no files
+            if len(self._engine.containers({"volume": [self._name]})) <= 1:
+                folders.empty(folder)
+                self._engine.drop_volume(self._marker)
+            self._engine.remove(self._helper)
+            return
         self._engine.remove(self._helper)
         self._engine.drop_volume(self._name)
         if self._engine.volume(self._name) is None:

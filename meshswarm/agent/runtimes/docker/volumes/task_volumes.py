@@ -11,7 +11,7 @@ Compose. The volume is removed once the slot has left this node.
 
 import posixpath
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from meshswarm.agent.runtimes.docker.engine.errors import no_source
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
 from meshswarm.agent.runtimes.interface import Board, DataGone, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held
+from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
@@ -67,6 +68,8 @@ class Volumes:
         self._node_name = node_name
         self.has_named = False
         """Whether this process has named a volume."""
+        self.show_set: Callable[[Assignment], Awaitable[None]] | None = None
+        """Makes sure that the engine sees the task's volumes that have a standby."""
         self._promised: Counter[str] = Counter()
         """Volumes for which containers are just being created."""
 
@@ -81,13 +84,15 @@ class Volumes:
         """
         spec, paths = _with_kept_paths(assignment)
         warnings: list[str] = []
+        if assignment.volume_set and self.show_set is not None:
+            await self.show_set(assignment)
         with self._expecting(paths):
             for mount in spec.mounts:
                 if mount.kind is MountKind.BIND:
                     await self._check_path(mount)
                     await self._check_folder(mount, is_expected=mount.source in paths)
                 elif mount.source:
-                    warnings += await self._check(mount, assignment.kept_volumes)
+                    warnings += await self._check(mount, assignment)
             await self._check_compose(assignment)
             named = await self._named(assignment.task, unnamed(spec, declared))
             names = [str(mount.source) for mount in named]
@@ -176,11 +181,10 @@ class Volumes:
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
 
-    async def _check(self, mount: Mount, kept: Collection[str]) -> list[str]:
+    async def _check(self, mount: Mount, assignment: Assignment) -> list[str]:
         """Fail if an external or a kept volume is missing, or if a volume has other options.
 
-        Return warnings about smaller differences. `kept` are the volumes that the slot's earlier
-        tasks left here.
+        Return warnings about smaller differences.
         """
         found = await self._looks.run(self._engine.volume, str(mount.source))
         name = f"the volume {mount.source} on node {self._node_name}"
@@ -191,10 +195,16 @@ class Volumes:
                     f"{self._node_name}: `docker volume create {mount.source}` there makes it"
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
-            if mount.source in kept:
+            if mount.source in assignment.kept_volumes:
                 restore = f"Restore it with `meshswarm volume restore {mount.source} FILE`"
                 raise DataGone(str(mount.source), self._node_name, restore)
             return []
+        if (folder := folders.in_set(found)) and not assignment.volume_set:
+            message = (
+                f"{name} shows {folder}, a former copy of a volume with a standby. `docker volume "
+                f"rm {mount.source}` there frees the name, and leaves that folder as it is"
+            )
+            raise RuntimeFailure(Reason.MOUNT_FAILED, message)
         if differences := differences_of(mount, found):
             message = (
                 f"{name} was made with other options: {'; '.join(differences)}. Its data stays: "
@@ -296,7 +306,7 @@ def differences_of(mount: Mount, found: Json) -> list[str]:
     driver, differences = mount.driver or "local", []
     if driver != found["Driver"]:
         differences.append(f"its driver is {found['Driver']}, not {driver}")
-    present: Mapping[str, Any] = found.get("Options") or {}
+    present: Mapping[str, Any] = {} if folders.in_set(found) else found.get("Options") or {}
     if driver != "local" and not present:  # some drivers do not report their options
         return differences
     wanted = mount.driver_options

@@ -1,0 +1,411 @@
+"""Implement `Pool` on btrfs.
+
+A set has the folder `sets/ID`, with the subvolumes `live` and `snapshots/NAME/data`. Each is built
+elsewhere and then renamed, or is created in one step. The kernel cannot move a read-only subvolume,
+so each snapshot has a folder around it.
+"""
+
+import asyncio
+import logging
+import secrets
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping
+from contextlib import aclosing, asynccontextmanager, suppress
+from pathlib import Path
+from subprocess import PIPE
+
+from attrs import evolve
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.volumes.data import translated
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+from meshswarm.features.standby.agent.btrfs.live_volumes import (
+    LiveVolume,
+    Require,
+    is_of_set,
+    taken,
+)
+from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
+from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.formats.wording import size
+from meshswarm.model.volume_set import PoolFacts
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.5
+"""The time between two measurements of the room. No disk fills a file's headroom in that time."""
+
+EMPTY_LOOKS = 60
+"""After this many measurements without data, the pool is removed."""
+
+SWEEP_S = 60.0
+"""The time between two attempts to finish deletions that were interrupted."""
+
+CHECK_BYTES = 8 * MIB
+"""How much of a snapshot arrives between two checks of the room."""
+
+THREADS = 8
+
+
+def names_in(folder: Path) -> list[str]:
+    """Return the sorted names in a folder; none if it does not exist."""
+    return sorted(one.name for one in folder.iterdir()) if folder.exists() else []
+
+
+class BtrfsPool:
+    """The pool of a node. It exists on the disk only while it has data.
+
+    `labels_of` returns the labels for a new volume, `require` checks the room on the engine's disk,
+    and `on_facts` is called when `facts` have changed.
+    """
+
+    def __init__(
+        self,
+        settings: AgentSettings,
+        me: AgentIdentity,
+        labels_of: Callable[[str], Mapping[str, str]],
+        require: Require,
+        on_facts: Callable[[], None],
+    ) -> None:
+        self._labels_of, self._require, self._on_facts = labels_of, require, on_facts
+        self._engine = PoolEngine(settings.docker_host, THREADS, me.cluster_id, me.node_id)
+        self._calls = Calls("volume pool", THREADS)
+        self._do = self._calls.finish
+        self._storage = Storage(settings, me, lambda: self._do(self._engine.pid))
+        self.root, self._where = self._storage.root, f"the volume pool of {me.name}"
+        self.facts = PoolFacts()
+        self._engine_obstacle: str | None = None
+        self._is_open, self._users = asyncio.Event(), 0
+        self._storage_lock = asyncio.Lock()
+        self._volume_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        self._contents: dict[str, Contents] = {}
+        self._changes, self._sweep_at_s = 0, 0.0
+
+    # --- the file system --------------------------------------------------------------------------
+
+    async def look(self) -> PoolFacts:
+        """Find out whether this host can have a pool, and return the facts."""
+        obstacle = await self._storage.obstacle()
+        if not obstacle and self._engine_obstacle != "":
+            try:
+                async with asyncio.timeout(3):
+                    await self._calls.run(self._engine.pid)
+                self._engine_obstacle = ""
+            except Conflict as error:
+                self._engine_obstacle = error.message
+            except (OSError, RuntimeFailure) as error:  # the description's `runtimes` say that
+                log.debug("the engine does not answer: %s", error)
+        self.facts = evolve(self.facts, obstacle=obstacle or self._engine_obstacle or "")
+        return self.facts
+
+    @asynccontextmanager
+    async def used(self, *, creates: bool = False) -> AsyncIterator[None]:
+        """Keep the pool mounted during the block, if it exists. Translate the block's errors."""
+        self._users += 1
+        try:
+            with translated(self._where):
+                if not self._is_open.is_set():
+                    await self._open(creates=creates)
+                yield
+        finally:
+            self._users -= 1
+
+    async def _open(self, *, creates: bool) -> None:
+        async with self._storage_lock:
+            if creates or await self._storage.exists():
+                await self._storage.open()
+                self._is_open.set()
+
+    async def run(self) -> None:
+        """Keep room in the pool while it exists, until cancelled."""
+        empty_looks, complaint = 0, ""
+        try:
+            while True:
+                try:
+                    async with self.used():
+                        is_open = self._is_open.is_set()
+                        is_empty = is_open and await self._tend()
+                    if not is_open:
+                        await self._is_open.wait()
+                    empty_looks, complaint = empty_looks + 1 if is_empty else 0, ""
+                    if empty_looks >= EMPTY_LOOKS:
+                        await self._remove()
+                except MeshswarmError as error:
+                    if complaint != error.message:
+                        log.warning("%s", complaint := error.message)
+                    if not self._is_open.is_set():
+                        await asyncio.sleep(10 * LOOK_S)
+                await asyncio.sleep(LOOK_S)
+        finally:
+            self._engine.close()
+
+    async def _tend(self) -> bool:
+        """Grow the pool, and finish interrupted deletions. Return whether it is empty."""
+        await self._grow(0)
+        is_empty, trash = await self._do(self._survey)
+        if trash and self._users == 1 and time.monotonic() > self._sweep_at_s:
+            self._sweep_at_s = time.monotonic() + SWEEP_S
+            for name in trash:
+                await self._destroy(self.root / "trash" / name)
+        return is_empty
+
+    def _survey(self) -> tuple[bool, list[str]]:
+        is_empty = not any(any((self.root / name).iterdir()) for name in ("sets", "asides"))
+        return is_empty, names_in(self.root / "trash")
+
+    async def _grow(self, more_bytes: int) -> None:
+        storage = self._storage
+        async with self._storage_lock:
+            await storage.grow(more_bytes)
+        # The second limit keeps the facts from changing at each measurement.
+        is_low = storage.free_bytes < storage.low_bytes * (1.5 if self.facts.low_space else 1)
+        if is_low != bool(self.facts.low_space):
+            low = f"the volume pool in {self.root.parent} has only {size(storage.free_bytes)} free"
+            self.facts = evolve(self.facts, low_space=low if is_low else "")
+            self._on_facts()
+
+    async def _require_room(self, what: str, more_bytes: int) -> None:
+        """Raise unless the bytes fit. Some room is spared for the tasks that write to this pool."""
+        await self._grow(more_bytes)
+        if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
+            raise Conflict(f"there is no room for {what}", hint="see `meshswarm help standby`")
+
+    async def _remove(self) -> None:
+        async with self._storage_lock:
+            with translated(self._where):
+                if not self._storage.is_on_device and self._users == 0:
+                    self._is_open.clear()
+                    if await self._do(self._survey) == (True, []):
+                        await self._storage.remove()
+                        self.facts = evolve(self.facts, low_space="")
+                        self._on_facts()
+
+    async def discard(self, path: Path) -> None:
+        """Delete a subvolume or the folder around one, if it exists. It disappears in one step."""
+        trash = self.root / "trash" / secrets.token_hex(8)
+
+        def move() -> bool:
+            with suppress(FileNotFoundError):
+                return bool(path.rename(trash))
+            return False
+
+        if await self._do(move):
+            await self._destroy(trash)
+
+    async def _destroy(self, path: Path) -> None:
+        if await self._do(system.is_subvolume, path):
+            await system.run("btrfs", "subvolume", "delete", path)
+        elif await self._do(lambda: path.is_dir() and not path.is_symlink()):
+            for name in await self._do(names_in, path):
+                await self._destroy(path / name)
+            await self._do(path.rmdir)
+        else:
+            await self._do(path.unlink)
+
+    # --- live data --------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _changing(self, set_id: str, *, creates: bool = False) -> AsyncIterator[Path]:
+        """Yield the set's folder, and forget its contents afterwards."""
+        try:
+            async with self.used(creates=creates):
+                yield self.root / "sets" / set_id
+        finally:
+            self._changes += 1
+            self._contents.pop(set_id, None)
+
+    async def contents(self, set_id: str) -> Contents:
+        """Return the node's data of a set."""
+        if (found := self._contents.get(set_id)) is None:
+            async with self.used():
+                changes = self._changes
+                found = await self._do(_contents_of, self.root / "sets" / set_id)
+            if changes == self._changes and found != Contents():
+                self._contents[set_id] = found
+        return found
+
+    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+        """Create the live data, from the snapshot `base` or empty."""
+        async with self._changing(set_id, creates=True) as folder:
+            new = folder / "new"
+            await self.discard(new)
+            await self._do(lambda: folder.mkdir(exist_ok=True))
+            if base is None:
+                await system.run("btrfs", "subvolume", "create", new)
+            else:
+                await system.run("btrfs", "subvolume", "snapshot", self._data(set_id, base), new)
+            await self._do(_make_live, new, epoch)
+
+    async def retire(self, set_id: str, *, keeps: bool) -> None:
+        """End the live data, and remove the engine's volumes that show it."""
+        epoch = (await self.contents(set_id)).epoch
+        async with self._volume_locks[set_id], self._changing(set_id) as folder:
+            names = await self._do(names_in, folder / "live" / "volumes")
+            for name in names:
+                await self._do(self._volume(set_id, name).hide)
+            if keeps and names:
+                aside = self.root / "asides" / f"{set_id}.{epoch}.{time.time_ns() // 1_000_000}"
+                await self._do((folder / "live").rename, aside)
+                await self._do(system.sync, self.root)
+            else:
+                await self.discard(folder / "live")
+
+    def _volume(self, set_id: str, name: str) -> LiveVolume:
+        return LiveVolume(self._engine, self._calls, self.root / "sets" / set_id / "live", name)
+
+    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+        """Let the engine's volume show its folder of the live data."""
+        labels = {**self._labels_of(volume), **self._engine.own_labels}
+        async with self._volume_locks[set_id], self.used():
+            await self._volume(set_id, volume).attach(
+                labels, self._require_room, adopts=adopts, must_exist=must_exist
+            )
+
+    async def show(self, set_id: str, volumes: Collection[str]) -> None:
+        """Make sure that the engine sees those of these volumes that are in the set.
+
+        A user may have pruned one, and the engine may have restarted in a new mount namespace.
+        """
+        async with self.used():
+            await self._open(creates=False)
+            present = await self._do(names_in, self.root / "sets" / set_id / "live" / "volumes")
+        for name in sorted(set(present).intersection(volumes)):
+            await self.attach(set_id, name, adopts=False, must_exist=True)
+
+    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+        """Take the volume out of the live data."""
+        async with self._volume_locks[set_id], self.used():
+            await self._volume(set_id, volume).release(self._require, keeps=keeps)
+
+    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+        """Raise `Conflict` if the engine has other data under one of these names."""
+        for name in volumes:
+            with translated(self._where):
+                found = await self._do(self._engine.volume, name)
+            if found is not None and not is_of_set(found, set_id):
+                raise taken(name)
+
+    async def check_unused(self, volumes: Collection[str]) -> None:
+        """Raise `Unavailable` if a running container mounts one of these volumes."""
+        with translated(self._where):
+            for name in volumes:
+                await self._do(self._engine.check_unused, name)
+
+    # --- snapshots --------------------------------------------------------------------------------
+
+    def _data(self, set_id: str, snapshot: str) -> Path:
+        return Path(self.root, "sets", set_id, "snapshots", snapshot, "data")
+
+    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
+        """Return the sets whose live data may differ from the snapshot that is given for each."""
+
+        def compare() -> set[str]:
+            system.sync(self.root)  # a generation shows only writes that are committed
+            return {key for key, name in snapshots.items() if _differs(self._data(key, name))}
+
+        if not snapshots:
+            return set()
+        async with self.used():
+            return await self._do(compare)
+
+    async def snapshot(self, set_id: str, name: str) -> None:
+        """Take a snapshot of the live data, with all writes that were made before the call."""
+        data = self._data(set_id, name)
+        async with self._changing(set_id) as folder:
+            await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
+            await self._do(system.sync, folder)
+            if not await self._do(data.exists):
+                await system.run("btrfs", "subvolume", "snapshot", "-r", folder / "live", data)
+
+    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+        """Delete these snapshots, and the set's folder if it has no other data."""
+        async with self._changing(set_id) as folder:
+            for name in snapshots:
+                await self.discard(folder / "snapshots" / name)
+            if await self._do(_contents_of, folder) == Contents():
+                await self.discard(folder)
+                self._volume_locks.pop(set_id, None)
+
+    @asynccontextmanager
+    async def sending(
+        self, set_id: str, name: str, parent: str | None
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Yield the pieces of a snapshot's difference to `parent`."""
+        since = () if parent is None else ("-p", self._data(set_id, parent))
+        output = system.output_of("btrfs", "-q", "send", *since, self._data(set_id, name))
+        async with self.used(), aclosing(output):
+            yield output
+
+    async def receive(
+        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+    ) -> None:
+        """Create a snapshot from the pieces of `sending`. They name the parent themselves."""
+        async with self._changing(set_id, creates=True) as folder:
+            staging = folder / "incoming"
+            await self.discard(staging)
+            await self._do(lambda: staging.mkdir(parents=True))
+            try:
+                with system.opened(staging) as watched:
+                    await self._unpack(staging, pieces)
+                    await self._do(system.sync, watched)
+                await self._do(_publish, staging, folder / "snapshots" / name)
+            except BaseException:
+                await self.discard(staging)
+                raise
+
+    async def _unpack(self, staging: Path, pieces: AsyncIterable[bytes]) -> None:
+        unchecked = CHECK_BYTES
+        command = ("btrfs", "-q", "receive", "--chroot", staging)
+        async with system.running(*command, stdin=PIPE) as process:
+            assert process.stdin is not None
+            try:
+                async for piece in pieces:
+                    if (unchecked := unchecked + len(piece)) >= CHECK_BYTES:
+                        unchecked = 0
+                        await self._require_room("the copy", CHECK_BYTES)
+                    process.stdin.write(piece)
+                    await process.stdin.drain()
+            except ConnectionError:  # the program has failed, and says why
+                log.debug("`btrfs receive` has ended before its input")
+            finally:
+                process.stdin.close()
+
+
+def _contents_of(folder: Path) -> Contents:
+    names, epoch = names_in(folder / "snapshots"), folder / "live" / "epoch"
+    return Contents(
+        epoch=int(epoch.read_text()) if epoch.parent.exists() else None,
+        snapshots=frozenset(one for one in names if (folder / "snapshots" / one / "data").exists()),
+    )
+
+
+def _make_live(new: Path, epoch: int) -> None:
+    for name in ("volumes", "labels", "moving", "scratch"):
+        (new / name).mkdir(exist_ok=True)
+    (new / "epoch").write_text(str(epoch))
+    system.sync(new)
+    new.rename(new.with_name("live"))
+    system.sync(new.parent)
+
+
+def _differs(data: Path) -> bool:
+    try:
+        live, snapshot = system.subvolume(data.parents[2] / "live"), system.subvolume(data)
+    except FileNotFoundError:
+        return True
+    return snapshot.source_uuid != live.uuid or live.generation > snapshot.created_in
+
+
+def _publish(staging: Path, target: Path) -> None:
+    data = staging / "data"
+    is_alone = names_in(staging) == ["data"] and system.is_subvolume(data)
+    if not (is_alone and system.subvolume(data).is_read_only):
+        raise Unavailable("the stream did not contain exactly one whole snapshot")
+    target.parent.mkdir(exist_ok=True)
+    staging.rename(target)
+    system.sync(target)

@@ -1,0 +1,68 @@
+"""Show the folders of live data to the engine as volumes. All calls block."""
+
+import socket
+import struct
+from collections.abc import Mapping
+from pathlib import Path
+
+from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.model.task import Reason
+
+_CREDENTIALS = struct.Struct("=iII")
+
+
+class PoolEngine(VolumeEngine):
+    """The engine's volumes that point into a pool. Removing one of them deletes no data."""
+
+    def pid(self) -> int:
+        """Return the process that listens for the engine.
+
+        :raises Conflict: unless it is a process of root on this host.
+        """
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            path = getattr(client.get_adapter(client.base_url), "socket_path", None)
+        if path is not None:
+            with socket.socket(socket.AF_UNIX) as peer:
+                peer.settimeout(5)
+                peer.connect(path)
+                answer = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            pid, uid, _ = _CREDENTIALS.unpack(answer)
+            if pid and uid == 0:
+                return int(pid)
+        raise Conflict("the engine is remote or rootless: use one that runs as root on this host")
+
+    def point(self, name: str, folder: Path, labels: Mapping[str, str]) -> None:
+        """Create a volume that shows the folder. No container starts while that is missing."""
+        own = {key: value for key, value in self.own_labels.items() if key in labels}
+        options = {"type": "none", "o": "bind", "device": str(folder)}
+        with self._changes(Reason.MOUNT_FAILED) as client:
+            client.create_volume(name, "local", options, {**labels, **own})
+
+    def check_unused(self, name: str) -> None:
+        """Raise `Unavailable` if a running container mounts the volume."""
+        for container in self.containers({"volume": [name]}):
+            if container["State"] in ("running", "paused", "restarting"):
+                raise Unavailable(f"{container['Names'][0].lstrip('/')} still runs with {name}")
+
+    def ended_tasks(self, name: str) -> list[str]:
+        """Return the containers with the volume. Raise unless all are ended tasks."""
+        self.check_unused(name)
+        found, cluster = self.containers({"volume": [name]}), f"{PREFIX}cluster"
+        for container in found:
+            if (container.get("Labels") or {}).get(cluster) != self.own_labels[cluster]:
+                called = container["Names"][0].lstrip("/")
+                raise Conflict(
+                    f"{name} is in use by the container {called}, which is not a task",
+                    hint=f"run `docker rm {called}` there",
+                )
+        return [container["Id"] for container in found]
+
+    def take_away(self, name: str) -> None:
+        """Remove a volume, if it exists, and the ended tasks that mount it."""
+        for container in self.ended_tasks(name):
+            self.remove(container)
+        self.drop_volume(name)
+        if self.volume(name) is not None:
+            raise Unavailable(f"{name} is still in use")

@@ -1,0 +1,166 @@
+"""Move volumes into the live data of a set and out of it, so that a kill at any time loses nothing.
+
+The subvolume has `volumes/NAME` with the data, `labels/NAME`, and a marker `moving/NAME`.
+
+*Invariant:* `volumes/NAME` exists only while it has the volume's whole and latest data. A plain
+volume of that name is removed or overwritten only while that folder and the marker both exist.
+"""
+
+import json
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.engine.calls import Json
+from meshswarm.agent.volumes import folders
+from meshswarm.errors import Conflict
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+
+Require = Callable[[str, int], Awaitable[None]]
+"""Raises unless there is room for the named data with this many bytes."""
+
+
+def is_of_set(volume: Json, set_id: str) -> bool:
+    """Return whether the volume shows data of the set. Several nodes may share an engine."""
+    folder = folders.in_set(volume)
+    return folder is not None and folder.parents[2].name == set_id
+
+
+def taken(name: str) -> Conflict:
+    """Return the error for a volume that is in the way of a set."""
+    return Conflict(
+        f"the engine has another volume {name}, which is not part of the set",
+        hint=f"if its data is not needed, run `docker volume rm {name}` on that node",
+    )
+
+
+class LiveVolume:
+    """One volume of the live data in the subvolume `live`."""
+
+    def __init__(self, engine: PoolEngine, calls: Calls, live: Path, name: str) -> None:
+        self._engine, self._do, self._live, self._name = engine, calls.finish, live, name
+        self._folder, self._labels = live / "volumes" / name, live / "labels" / name
+        self._marker, self._scratch = live / "moving" / name, live / "scratch" / name
+
+    def _look(self) -> tuple[Json | None, bool]:
+        """Return the engine's volume of this name, and whether the live data has its folder."""
+        return self._engine.volume(self._name), self._folder.is_dir()
+
+    async def attach(
+        self, labels: Mapping[str, str], require: Require, *, adopts: bool, must_exist: bool
+    ) -> None:
+        """Let the engine's volume show the folder. A new volume gets these labels."""
+        found, has_folder = await self._do(self._look)
+        if not has_folder:
+            if found is not None and not is_of_set(found, self._live.parent.name):
+                if not adopts or not folders.is_plain(found):
+                    raise taken(self._name)
+                await self._copy_in(found, require)
+            elif must_exist:
+                raise Conflict(
+                    f"the data of the volume {self._name} is gone from this node",
+                    hint=f"meshswarm volume restore {self._name} FILE; "
+                    f"or, to start empty: meshswarm volume forget {self._name}",
+                )
+            else:
+                await self._do(self._create, labels)
+        await self._do(self._point)
+
+    async def _copy_in(self, plain: Json, require: Require) -> None:
+        source = Path(plain["Mountpoint"])
+        await self._do(self._engine.ended_tasks, self._name)
+        await self._clear_scratch()
+        await require(f"the volume {self._name}", await self._do(folders.size_of, source))
+        try:
+            await self._copy(source, self._scratch)
+        except OSError:
+            await self._clear_scratch()
+            raise
+        await self._do(self._engine.check_unused, self._name)
+        await self._do(self._publish, plain.get("Labels") or {})
+
+    async def _copy(self, source: Path, target: Path) -> None:
+        with system.opened(target.parent) as watched:
+            # Without the second option, `cp` says nothing about attributes that it cannot set.
+            await system.run("cp", "-aT", "--preserve=xattr", "--reflink=auto", source, target)
+            await self._do(system.sync, watched)
+
+    async def _clear_scratch(self) -> None:
+        await system.run("rm", "-rf", "--one-file-system", self._scratch)
+
+    def _publish(self, labels: Mapping[str, str]) -> None:
+        self._labels.write_text(json.dumps(labels))
+        self._marker.touch()
+        system.sync(self._live)
+        self._scratch.rename(self._folder)
+        system.sync(self._live)
+
+    def _create(self, labels: Mapping[str, str]) -> None:
+        self._labels.write_text(json.dumps(labels))
+        system.sync(self._live)
+        self._folder.mkdir()
+        self._folder.chmod(0o755)
+        system.sync(self._live)
+
+    def _point(self) -> None:
+        found, is_moving = self._engine.volume(self._name), self._marker.exists()
+        if found is None or folders.in_set(found) != self._folder:
+            self._make_way(found)
+            self._engine.point(self._name, self._folder, json.loads(self._labels.read_text()))
+            found = self._engine.volume(self._name)
+            if found is None or folders.in_set(found) != self._folder:
+                raise taken(self._name)
+        if is_moving:
+            system.sync(Path(found["Mountpoint"]).parent)  # or the plain volume could return
+            self._marker.unlink()
+            system.sync(self._live)
+
+    def _check_way(self, found: Json | None) -> None:
+        if found is None or is_of_set(found, self._live.parent.name):
+            return
+        if not (folders.is_plain(found) and self._marker.exists()):
+            raise taken(self._name)
+
+    def _make_way(self, found: Json | None) -> None:
+        self._check_way(found)
+        if found is not None:
+            self._engine.take_away(self._name)
+
+    def hide(self) -> None:
+        """Remove the engine's volume if it shows this folder. The call blocks."""
+        found = self._engine.volume(self._name)
+        if found is not None and folders.in_set(found) == self._folder:
+            self._engine.take_away(self._name)
+
+    async def release(self, require: Require, *, keeps: bool) -> None:
+        """Delete the folder. If the node `keeps` the data, copy it into a plain volume first."""
+        found, has_folder = await self._do(self._look)
+        if has_folder and keeps:
+            await self._do(self._check_way, found)
+            if found is not None and folders.is_plain(found):  # an interrupted copy takes room
+                await self._do(self._make_way, found)
+            await require(f"the volume {self._name}", await self._do(folders.size_of, self._folder))
+            await self._copy(self._folder, await self._do(self._make_plain))
+        else:
+            await self._do(self.hide)
+        await self._clear_scratch()
+        await self._do(self._withdraw)
+        await self._clear_scratch()
+
+    def _make_plain(self) -> Path:
+        self._make_way(self._engine.volume(self._name))
+        self._marker.touch()
+        system.sync(self._live)
+        self._engine.make_volume(self._name, json.loads(self._labels.read_text()))
+        found = self._engine.volume(self._name)
+        if found is None or not folders.is_plain(found):
+            raise taken(self._name)
+        return Path(found["Mountpoint"])
+
+    def _withdraw(self) -> None:
+        if self._folder.exists():
+            self._folder.rename(self._scratch)
+            system.sync(self._live)
+        self._marker.unlink(missing_ok=True)
+        self._labels.unlink(missing_ok=True)

@@ -1,0 +1,241 @@
+"""Provide the file system of a pool: a folder on the host's btrfs, a device, or a file that grows.
+
+The node may have a mount namespace of its own. So it mounts the pool in that of the engine, where
+the mount outlives the node, and then in its own unless the mount has propagated there.
+
+*Invariant:* a file is attached to at most one loop device, and all its blocks are allocated.
+"""
+
+import asyncio
+import logging
+import os
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from meshswarm.agent.files.files_dir import file_system_of
+from meshswarm.agent.network.programs import find
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.errors import Conflict
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.formats.wording import size
+
+log = logging.getLogger(__name__)
+
+MIB, GIB = 1 << 20, 1 << 30
+
+SMALLEST_BYTES = 256 * MIB
+
+PACKAGES = {
+    "btrfs": "btrfs-progs",
+    "mkfs.btrfs": "btrfs-progs",
+    "nft": "nftables",
+    "losetup": "mount",
+    **dict.fromkeys(("blkid", "nsenter", "setpriv"), "util-linux"),
+}
+
+OPTIONS = "noatime,nodiscard"
+"""Reading must not count as a change, and a discard would punch holes into the pool's file."""
+
+
+def headroom(total_bytes: int) -> int:
+    """Return how many bytes of a file btrfs must have left to allocate. It takes 1 GiB at once."""
+    return min(GIB + total_bytes // 10, 8 * GIB)
+
+
+class Storage:
+    """The file system below `root`. `engine_pid` finds a process in the engine's mount namespace.
+
+    One coroutine at a time may open, grow or remove it. Calls raise `OSError` or `Conflict`.
+    """
+
+    def __init__(
+        self, settings: AgentSettings, me: AgentIdentity, engine_pid: Callable[[], Awaitable[int]]
+    ) -> None:
+        self._settings, self._engine_pid = settings, engine_pid
+        self._folder = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}")
+        self.root, self._file = self._folder / "pool", self._folder / "pool.img"
+        self._device, self._label = settings.volume_pool_device, f"meshswarm-{me.node_id}"
+        self.is_on_device = False
+        """Whether the device is known to have this node's pool."""
+        self._is_blank = False
+        self.free_bytes = self.low_bytes = 0
+        """The room at the last measurement, with possible growth; and how little of it is low."""
+
+    async def obstacle(self) -> str:
+        """Return why this host cannot have a pool, and what helps; "" if it can."""
+        if lack := await asyncio.to_thread(self._lack):
+            return lack
+        try:
+            if self._device and not (self._is_blank or self.is_on_device):
+                await self._check_device()
+        except (Conflict, OSError) as error:
+            return str(error)
+        return ""
+
+    def _lack(self) -> str:
+        if os.geteuid() != 0:
+            return "the node does not run as root"
+        if missing := sorted({package for one, package in PACKAGES.items() if not find(one)}):
+            return f"a program is missing: install {' and '.join(missing)}"
+        has_module = Path("/dev/btrfs-control").exists()
+        if not has_module and "btrfs" not in Path("/proc/filesystems").read_text():
+            return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
+        if not Path("/dev/loop-control").exists() and self._source() == str(self._file):
+            return "the kernel has no loop devices: run `modprobe loop`, or set volume_pool_device"
+        return ""
+
+    def _source(self) -> str:
+        """Return the file or device to mount; "" for the host's own btrfs. A pool keeps its kind
+        until it is empty, whatever the settings say."""
+        if self._file.exists():
+            return str(self._file)
+        is_on_btrfs = file_system_of(self._folder) == "btrfs"
+        if is_on_btrfs and (self.root / "sets").exists() and not os.path.ismount(self.root):
+            return ""
+        return self._device or ("" if is_on_btrfs else str(self._file))
+
+    async def _check_device(self) -> None:
+        """Find out whether the device is blank or has this node's pool. Refuse anything else."""
+        is_zero = await asyncio.to_thread(_begins_with_zeros, self._device)
+        try:
+            probe = ("--probe", "-o", "export", *("-sTYPE", "-sLABEL", "-sPTTYPE"), self._device)
+            found = set((await system.run("blkid", *probe)).split())
+        except ChildProcessError:  # it has found no signature
+            found = set()
+        self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
+        self._is_blank = is_zero and not any("TYPE=" in one for one in found)
+        if not (self.is_on_device or self._is_blank):
+            raise Conflict(
+                f"the volume_pool_device {self._device} is not blank, so it is left alone: name "
+                "another one, or erase it with `wipefs --all` and fill its first MiB with zeros"
+            )
+
+    async def exists(self) -> bool:
+        """Return whether the pool was created."""
+        if await asyncio.to_thread(lambda: self._file.exists() or (self.root / "sets").exists()):
+            return True
+        if self._device and not (self._is_blank or self.is_on_device):
+            await self._check_device()
+        return self.is_on_device
+
+    async def open(self) -> None:
+        """Create the pool if it does not exist, and mount it wherever it is not mounted."""
+        await asyncio.to_thread(self.root.mkdir, 0o700, parents=True, exist_ok=True)
+        self._folder.chmod(0o700)
+        if source := await asyncio.to_thread(self._source):
+            if source == self._device:
+                await self._format_device()
+            elif not self._file.exists():
+                await self._create_file()
+            for pid in (await self._engine_pid(), os.getpid()):
+                if not await self._is_mounted(pid):
+                    await self._mount(source, pid)
+        for name in ("sets", "asides", "trash"):
+            await asyncio.to_thread((self.root / name).mkdir, exist_ok=True)
+
+    async def _is_mounted(self, pid: int) -> bool:
+        inner = Path(f"/proc/{pid}/root{self.root.resolve()}")
+        return await asyncio.to_thread(lambda: inner.stat().st_dev != inner.parent.stat().st_dev)
+
+    async def _format_device(self) -> None:
+        if not self.is_on_device:
+            await self._check_device()
+        if self._is_blank:
+            log.info("formatting the volume pool device=%s", self._device)
+            self._is_blank = False
+            await system.run("mkfs.btrfs", "--quiet", "--label", self._label, self._device)
+            self.is_on_device = True
+
+    async def _create_file(self) -> None:
+        new = self._file.with_suffix(".new")
+        await asyncio.to_thread(new.unlink, missing_ok=True)
+        total = min(2 * headroom(0), await asyncio.to_thread(self._growth, 0))
+        if total < SMALLEST_BYTES:
+            raise Conflict(
+                f"the disk of {self._folder.parent} has no room for a volume pool",
+                hint="free some space there, or set volume_pool_dir or volume_pool_device",
+            )
+        await asyncio.to_thread(_allocate, new, total)
+        await system.run("mkfs.btrfs", "--quiet", "--nodiscard", "--label", self._label, new)
+        await asyncio.to_thread(new.rename, self._file)
+        with system.opened(self._folder) as folder:
+            await asyncio.to_thread(os.fsync, folder)
+
+    async def _mount(self, source: str, pid: int) -> None:
+        mount = ("--target", pid, "--mount", "mount", "-n", "-t", "btrfs", "-o", OPTIONS)
+        if source == self._device:
+            await system.run("nsenter", *mount, source, self.root)
+            return
+        attach = ("--find", "--show", "--nooverlap", "--sector-size", 4096)
+        loop = await system.run("losetup", *attach, source)
+        try:
+            try:
+                await system.run("losetup", "--direct-io=on", loop)
+            except ChildProcessError as error:
+                log.warning("the volume pool is slower without direct I/O: %s", error)
+            await system.run("nsenter", *mount, loop, self.root)
+        finally:
+            await system.run("losetup", "--detach", loop)  # takes effect with the last unmount
+
+    def _growth(self, total_bytes: int) -> int:
+        """Return how much a file of this size may grow before its disk is low."""
+        disk, settings = shutil.disk_usage(self._folder), self._settings
+        spared = min(settings.low_disk_bytes, disk.total * settings.low_disk_percent // 100)
+        room = disk.free - max(spared, 64 * MIB)
+        if settings.volume_pool_max_bytes:
+            room = min(room, settings.volume_pool_max_bytes - total_bytes)
+        return max(0, room // MIB * MIB)
+
+    async def grow(self, more_bytes: int = 0) -> None:
+        """Measure the room. Grow a file that would be short of it after `more_bytes`."""
+        if total := await asyncio.to_thread(self._measure, more_bytes):
+            await asyncio.to_thread(_allocate, self._file, total)
+            loops = ("--noheadings", "--output", "NAME", "--associated", self._file)
+            await system.run("losetup", "--set-capacity", await system.run("losetup", *loops))
+            await system.run("btrfs", "filesystem", "resize", "max", self.root)
+            log.info("the volume pool has size=%s", size(total))
+            await asyncio.to_thread(self._measure, 0)
+
+    def _measure(self, more_bytes: int) -> int:
+        """Return the size that the file must get; 0 if it stays as it is."""
+        disk, growth, wanted = shutil.disk_usage(self.root), 0, 0
+        if self._file.exists():
+            file, (allocated, total) = self._file.stat(), system.allocation(self.root)
+            growth = self._growth(file.st_size)
+            # Unlike the free space, the allocated chunks include writes that are still cached.
+            lacking = allocated + more_bytes + headroom(total) - total
+            if lacking > 0 and growth >= 32 * MIB:
+                wanted = file.st_size + min(growth, (lacking + headroom(total)) // MIB * MIB)
+            elif total < file.st_size:  # a growth was interrupted
+                wanted = file.st_size
+            elif 512 * file.st_blocks < file.st_size <= 512 * file.st_blocks + growth:
+                _allocate(self._file, file.st_size)  # `fstrim` has punched holes into it
+        self.free_bytes = max(0, disk.free - system.unwritten_bytes(self.root)) + growth
+        self.low_bytes = min((disk.total + growth) // 10, 2 * GIB)
+        return wanted
+
+    async def remove(self) -> None:
+        """Remove a pool without data, and give its space back."""
+        source = await asyncio.to_thread(self._source)
+        for name in ("trash", "asides", "sets"):
+            await asyncio.to_thread((self.root / name).rmdir)
+        for pid in (await self._engine_pid(), os.getpid()) if source else ():
+            if await self._is_mounted(pid):
+                await system.run("nsenter", "--target", pid, "--mount", "umount", "-nl", self.root)
+        await asyncio.to_thread(self._file.unlink, missing_ok=True)
+        for folder in (self.root, self._folder):
+            await asyncio.to_thread(folder.rmdir)
+
+
+def _begins_with_zeros(device: str) -> bool:
+    if not Path(device).is_block_device():
+        raise Conflict(f"the volume_pool_device {device} is not a block device")
+    with Path(device).open("rb") as file:
+        return file.read(MIB) == bytes(MIB)
+
+
+def _allocate(path: Path, total_bytes: int) -> None:
+    with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
+        os.posix_fallocate(file.fileno(), 0, total_bytes)
+        os.fsync(file.fileno())

@@ -1,0 +1,156 @@
+"""Run the pool's programs, and ask the kernel about btrfs. All failures are `OSError`s.
+
+The structures are those of the kernel's `include/uapi/linux/btrfs.h`.
+"""
+
+import asyncio
+import ctypes
+import fcntl
+import os
+import struct
+import uuid
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+
+from attrs import frozen
+
+from meshswarm.agent.network.programs import find
+
+PIECE_BYTES = 256 << 10
+QUOTED_BYTES = 400
+
+_FIRST_INODE = 256
+_GET_SUBVOL_INFO, _SUBVOL_INFO = 0x81F8943C, struct.Struct("=280xQQ16s16s24xQ144x")
+_FS_INFO, _FILE_SYSTEM_INFO = 0x8400941F, struct.Struct("=16x16s992x")
+_DEV_INFO, _DEVICE_INFO = 0xD000941E, struct.Struct("=Q16xQQ4056x")
+
+
+@asynccontextmanager
+async def running(
+    program: str, *arguments: object, stdin: int = DEVNULL
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Yield a program, and wait for its success after the block.
+
+    The program ends with a block that fails, and with this process. So it cannot disturb the next
+    attempt.
+    """
+    with os.fdopen(os.memfd_create("errors", os.MFD_ALLOW_SEALING), "r+b", 0) as errors:
+        errors.truncate(PIECE_BYTES)  # unlike a pipe, it needs no reader; it drops what is too much
+        fcntl.fcntl(errors, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+        process = await asyncio.create_subprocess_exec(
+            *("setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)),
+            stdin=stdin,
+            stdout=PIPE,
+            stderr=errors,
+            limit=PIECE_BYTES,
+            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
+        )
+        try:
+            yield process
+            await _rest_of(process)
+        except BaseException:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await _rest_of(process)
+            raise
+        if process.returncode != 0:
+            said = os.pread(errors.fileno(), PIECE_BYTES, 0).rstrip(b"\0")
+            raise ChildProcessError(_words(said.split(b"ERROR:", 1)[-1]) or f"`{program}` failed")
+
+
+async def _rest_of(process: asyncio.subprocess.Process) -> str:
+    """Return the beginning of the program's unread output, once it has ended."""
+    assert process.stdout is not None
+    said = b""
+    while more := await process.stdout.read(PIECE_BYTES):
+        said = (said + more)[:QUOTED_BYTES]
+    await process.wait()
+    return _words(said)
+
+
+def _words(said: bytes) -> str:
+    return " ".join(said[:QUOTED_BYTES].decode(errors="replace").split())
+
+
+async def run(program: str, *arguments: object) -> str:
+    """Run a program, and return the beginning of its output."""
+    async with running(program, *arguments) as process:
+        return await _rest_of(process)
+
+
+async def output_of(program: str, *arguments: object) -> AsyncGenerator[bytes, None]:
+    """Yield the pieces of a program's output. They end with an error unless they are all."""
+    async with running(program, *arguments) as process:
+        assert process.stdout is not None
+        while piece := await process.stdout.read(PIECE_BYTES):
+            yield piece
+
+
+@contextmanager
+def opened(folder: Path) -> Iterator[int]:
+    """Yield a descriptor of the folder."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def sync(folder: Path | int) -> None:
+    """Make all writes to the folder's file system durable, including those to mapped files.
+
+    With a descriptor, every write that has failed since it was opened is an error.
+    """
+    if isinstance(folder, Path):
+        with opened(folder) as descriptor:
+            sync(descriptor)
+    elif ctypes.CDLL(None, use_errno=True).syncfs(folder) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+@frozen
+class Subvolume:
+    """A subvolume, as of the last transaction that was committed."""
+
+    generation: int
+    """The last transaction that changed it."""
+    flags: int
+    uuid: bytes
+    source_uuid: bytes
+    created_in: int
+
+    @property
+    def is_read_only(self) -> bool:
+        """Return whether it is read-only. `btrfs receive` sets that last."""
+        return bool(self.flags & 1)
+
+
+def subvolume(path: Path) -> Subvolume:
+    """Describe the subvolume at this path."""
+    with opened(path) as descriptor:
+        answer = fcntl.ioctl(descriptor, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
+    return Subvolume(*_SUBVOL_INFO.unpack(answer))
+
+
+def allocation(path: Path) -> tuple[int, int]:
+    """Return how many bytes of its first device btrfs has given to chunks, and how many it has."""
+    question = bytearray(_DEVICE_INFO.pack(1, 0, 0))
+    with opened(path) as descriptor:
+        fcntl.ioctl(descriptor, _DEV_INFO, question)
+    _, allocated, total = _DEVICE_INFO.unpack(question)
+    return allocated, total
+
+
+def unwritten_bytes(path: Path) -> int:
+    """Return how many bytes of cached writes the file system still counts as free space."""
+    with opened(path) as descriptor:
+        answer = fcntl.ioctl(descriptor, _FS_INFO, bytes(_FILE_SYSTEM_INFO.size))
+    name = uuid.UUID(bytes=_FILE_SYSTEM_INFO.unpack(answer)[0])
+    return int(Path(f"/sys/fs/btrfs/{name}/allocation/data/bytes_may_use").read_text())
+
+
+def is_subvolume(path: Path) -> bool:
+    """Return whether the path is the top of a subvolume."""
+    return path.lstat().st_ino == _FIRST_INODE

@@ -1,0 +1,60 @@
+"""Give an agent its pool."""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import cast
+
+from attrs import evolve
+
+from meshswarm.agent.agent import Agent
+from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.standby.agent.btrfs.asides import Asides
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.model.node import NodeDescription
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import Reason
+from meshswarm.store.assignments import Assignment
+from meshswarm.store.lookups.volumes import name_for, slot_of
+
+
+def add_pool(agent: Agent) -> BtrfsPool:
+    """Create the pool of an agent that has an engine, and let the agent run and describe it."""
+    pool = BtrfsPool(
+        agent.settings,
+        agent.identity,
+        partial(_labels_of, agent),
+        lambda what, size: agent.space.require(what, engine_bytes=size),
+        agent.session.describe_again,
+    )
+
+    async def described(facts: NodeDescription) -> NodeDescription:
+        return evolve(facts, volume_pool=await pool.look())
+
+    cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER]).volumes.show_set = partial(_show, pool)
+    Asides(pool).serve(agent.endpoint)
+    agent.describers.append(described)
+    agent.parts["volume pool"] = pool.run
+    return pool
+
+
+def _labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
+    """Return the labels with which the engine would create the volume for this node's tasks."""
+    for one in filter(None, (record.assignment for record in agent.records.values())):
+        for mount in one.spec.mounts:
+            if name_for(mount.source or "", one.task.service_name, slot_of(one.task)) == volume:
+                return mount.labels
+    return {}
+
+
+async def _show(pool: BtrfsPool, assignment: Assignment) -> None:
+    try:
+        await pool.show(assignment.volume_set, [str(one.source) for one in assignment.spec.mounts])
+    except MeshswarmError as error:
+        reason = (
+            Reason.RUNTIME_UNAVAILABLE if isinstance(error, Unavailable) else Reason.MOUNT_FAILED
+        )
+        raise RuntimeFailure(
+            reason, "; ".join(filter(None, (error.message, error.hint)))
+        ) from error

@@ -1,0 +1,406 @@
+"""The pool keeps its contract on real btrfs, with a real engine. Both pools share that engine."""
+
+import asyncio
+import io
+import mmap
+import os
+import secrets
+import subprocess
+import tarfile
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import docker
+import pytest
+
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
+from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
+from meshswarm.features.standby.agent.btrfs.asides import Asides
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.model.node import NodeRole
+from meshswarm.model.volume_set import PoolFacts
+from tests.support.dev import eventually
+from tests.support.docker_engine import IMAGE
+from tests.support.volume_files import facts_of, fill
+
+pytestmark = pytest.mark.docker
+
+MIB = 1 << 20
+SET = "set"
+
+
+def sh(*command):
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
+
+class Host:
+    """Makes pools below one folder. `name` is the one volume of their set."""
+
+    def __init__(self, folder):
+        self.folder, self.name = folder, f"pool-{secrets.token_hex(4)}"
+        self.api = docker.from_env(use_context=False)
+        self.pools = []
+
+    def pool(self, node="a", **settings):
+        settings = {
+            "volume_pool_dir": str(self.folder),
+            "volume_pool_max_bytes": 300 * MIB,
+        } | settings
+        me = AgentIdentity(
+            node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
+        )
+        labels = {"team": "shop"}
+        made = BtrfsPool(AgentSettings(**settings), me, lambda _: labels, _has_room, lambda: None)
+        self.pools.append(made)
+        return made
+
+    async def owner(self, **settings):
+        pool = self.pool(**settings)
+        await pool.begin(SET, 1, None)
+        await pool.attach(SET, self.name, adopts=True, must_exist=False)
+        return pool
+
+    def data(self, pool):
+        return pool.root / "sets" / SET / "live/volumes" / self.name
+
+    def volume(self):
+        return self.api.volumes.get(self.name).attrs
+
+    def shell(self, command, at="/data", **more):
+        mounts = [f"{self.name}:{at}"]
+        return self.api.containers.run(
+            IMAGE, ["sh", "-c", command], volumes=mounts, network_mode="none", **more
+        )
+
+    def unmount(self):
+        lines = Path("/proc/self/mounts").read_text().splitlines()
+        for place in reversed([line.split()[1] for line in lines]):
+            if place.startswith(f"{self.folder}/"):
+                sh("umount", "--lazy", place)
+
+    def close(self):
+        for container in self.api.containers.list(all=True, filters={"volume": self.name}):
+            container.remove(force=True)
+        for volume in self.api.volumes.list(filters={"name": self.name}):
+            volume.remove()
+        for pool in self.pools:
+            pool._engine.close()
+        self.api.close()
+        self.unmount()
+        sh("rm", "-rf", str(self.folder))
+
+
+async def _has_room(what, size_bytes):
+    assert size_bytes >= 0, what
+
+
+@pytest.fixture
+def host(tmp_path):
+    made = Host(tmp_path / "pools")
+    made.folder.mkdir()
+    yield made
+    made.close()
+
+
+@contextmanager
+def device(folder):
+    sh("truncate", "--size=400M", str(folder / "disk"))
+    loop = sh("losetup", "--find", "--show", str(folder / "disk"))
+    try:
+        yield loop
+    finally:
+        sh("losetup", "--detach", loop)
+
+
+async def each(*pieces):
+    for piece in pieces:
+        yield piece
+
+
+async def stream(pool, name, parent=None):
+    async with pool.sending(SET, name, parent) as pieces:
+        return b"".join([piece async for piece in pieces])
+
+
+async def copy(source, target, name, parent=None):
+    """Take a snapshot and copy it. Return the length of the stream."""
+    await source.snapshot(SET, name)
+    sent = await stream(source, name, parent)
+    pieces = (sent[at : at + MIB] for at in range(0, len(sent), MIB))
+    await target.receive(SET, name, parent, each(*pieces))
+    return len(sent)
+
+
+async def test_a_node_without_sets_has_no_pool(host):
+    pool = host.pool()
+    assert (PoolFacts(), Contents()) == (await pool.look(), await pool.contents(SET))
+    await pool.delete(SET, [])
+    assert [] == list(host.folder.iterdir())
+
+
+async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
+    monkeypatch.setattr(storage, "find", lambda program: "btrfs" not in program)
+    assert "a program is missing: install btrfs-progs" == (await host.pool().look()).obstacle
+
+
+async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(host):
+    pool = await host.owner()
+    host.shell("true", at="/bin", remove=True)
+    assert (host.data(pool) / "busybox").exists()
+    assert "shop" == host.volume()["Labels"]["team"]
+    host.unmount()
+    with pytest.raises(docker.errors.APIError, match="no such file"):
+        host.shell("true")
+    assert Contents(epoch=1) == await host.pool().contents(SET), "as after a reboot"
+    assert b"" != host.shell("ls /data")
+
+
+async def test_only_differences_are_sent_whichever_node_owns_the_set(host):
+    owner, standby = await host.owner(), host.pool("b")
+    fill(host.data(owner))
+    assert await copy(owner, standby, "1-1-0") > 2 * MIB
+    parent = "1-1-0"
+    for epoch in (2, 3, 4):
+        await owner.retire(SET, keeps=False)
+        owner, standby = standby, owner
+        await owner.begin(SET, epoch, parent)
+        await owner.attach(SET, host.name, adopts=False, must_exist=True)
+        host.shell(f"echo {epoch} >> /data/epochs", remove=True)
+        sh("cp", "--reflink", str(host.data(owner) / "big"), str(host.data(owner) / str(epoch)))
+        name = f"{epoch}-1-0"
+        assert await copy(owner, standby, name, parent) < 10_000
+        copied = standby.root / "sets" / SET / "snapshots" / name / "data/volumes" / host.name
+        assert facts_of(host.data(owner)) == facts_of(copied)
+        for pool in (owner, standby):
+            await pool.delete(SET, [parent])
+        parent = name
+    assert "2\n3\n4\n" == (host.data(owner) / "epochs").read_text()
+    assert Contents(snapshots=frozenset({parent})) == await standby.contents(SET)
+
+
+async def test_cut_and_damaged_streams_leave_nothing(host):
+    owner, standby = await host.owner(), host.pool("b")
+    fill(host.data(owner))
+    await owner.snapshot(SET, "1-1-0")
+    whole = await stream(owner, "1-1-0")
+    flipped = whole[:MIB] + bytes([whole[MIB] ^ 1]) + whole[MIB + 1 :]
+
+    async def broken():
+        yield whole
+        raise Unavailable("a part did not arrive")
+
+    # The stream's header has 17 bytes, and its last command 10.
+    bad = [each(one) for one in (b"", whole[:17], whole[:MIB], whole[:-10], flipped)]
+    for pieces in (*bad, broken()):
+        with pytest.raises(MeshswarmError):
+            await standby.receive(SET, "1-1-0", None, pieces)
+        assert Contents() == await standby.contents(SET)
+        assert "" == sh("btrfs", "subvolume", "list", str(standby.root))
+    await standby.receive(SET, "1-1-0", None, each(whole))
+    assert {"1-1-0"} == (await standby.contents(SET)).snapshots
+
+
+async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
+    pool = await host.owner()
+    path = host.data(pool) / "file"
+    path.write_bytes(bytes(8192))
+    with path.open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
+        writes = [
+            lambda: mapped.write(b"a"),
+            lambda: mapped.write(b"b"),
+            lambda: file.write(b"c"),
+            lambda: os.setxattr(path, "user.x", b"y"),
+            path.unlink,
+        ]
+        for number, write in enumerate(writes):
+            name = f"1-{number}-0"
+            await pool.snapshot(SET, name)
+            await pool.delete(SET, [f"1-{number - 1}-0"])
+            path.read_bytes()
+            await stream(pool, name)
+            assert set() == await pool.changed({SET: name})
+            write()
+            assert {SET} == await pool.changed({SET: name})
+
+
+async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room(host, monkeypatch):
+    monkeypatch.setattr(storage, "headroom", lambda _: 128 * MIB)
+    owner = await host.owner(volume_pool_max_bytes=0)
+    standby = host.pool("b", volume_pool_max_bytes=400 * MIB)
+    file = standby.root.with_name("pool.img")
+
+    async def write(name):
+        await owner._grow(200 * MIB)
+        (host.data(owner) / name).write_bytes(b"x" * (200 * MIB))
+
+    await write("one")
+    await copy(owner, standby, "1-1-0")
+    assert 256 * MIB < file.stat().st_size <= min(400 * MIB, 512 * file.stat().st_blocks)
+    assert "" == standby.facts.low_space
+    await write("two")
+    with pytest.raises(Conflict, match="no room for the copy"):
+        await copy(owner, standby, "1-2-0", "1-1-0")
+    assert "free" in standby.facts.low_space
+    assert {"1-1-0"} == (await standby.contents(SET)).snapshots
+
+
+class Killed(BaseException):
+    """Ends a call without running its handlers of errors."""
+
+
+@pytest.fixture
+def left(monkeypatch):
+    """Return a list whose one number says after how many more steps a move is killed."""
+    left = [-1]
+
+    def mortal(step):
+        def stepped(*arguments):
+            result = step(*arguments)
+            left[0] -= 1
+            if left[0] == 0:
+                raise Killed
+            return result
+
+        return stepped
+
+    async def half_copy(self, source, target, copy=live_volumes.LiveVolume._copy):
+        await copy(self, source, target)
+        (target / "big").rename(target / "half")
+        mortal(lambda: None)()
+        (target / "half").rename(target / "big")
+        os.utime(target, ns=(source.stat().st_atime_ns, source.stat().st_mtime_ns))
+
+    monkeypatch.setattr(system, "sync", mortal(system.sync))
+    monkeypatch.setattr(live_volumes.LiveVolume, "_copy", half_copy)
+    for name in ("take_away", "point", "make_volume"):
+        monkeypatch.setattr(PoolEngine, name, mortal(getattr(PoolEngine, name)))
+    return left
+
+
+@pytest.mark.parametrize("first", ["adopt", "release"])
+async def test_a_move_between_engine_and_pool_may_end_after_any_step(host, left, first):
+    """After each interruption, the user may also have changed their mind."""
+    pool = host.pool()
+    plain = Path(host.api.volumes.create(host.name, labels={"old": "yes"}).attrs["Mountpoint"])
+    fill(plain)
+    facts = facts_of(plain)
+    await pool.begin(SET, 1, None)
+
+    async def move(how, steps=-1):
+        left[0] = steps
+        if how == "adopt":
+            await pool.attach(SET, host.name, adopts=True, must_exist=True)
+        else:
+            await pool.release(SET, host.name, keeps=True)
+        assert facts == facts_of(host.data(pool) if how == "adopt" else plain)
+        assert (how == "adopt") == bool(host.volume()["Options"]) == host.data(pool).exists()
+        assert {"old": "yes"} == host.volume()["Labels"]
+
+    other = "release" if first == "adopt" else "adopt"
+    for steps in range(1, 100):
+        for then in (first, other):
+            await move(other)
+            try:
+                await move(first, steps)
+            except Killed:
+                await move(then)
+            else:
+                assert steps > 5
+                return
+    pytest.fail("the move never ends")
+
+
+async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host):
+    pool = host.pool()
+    await pool.begin(SET, 1, None)
+    with pytest.raises(Conflict, match="is gone"):
+        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+    container = host.shell("sleep 1000", detach=True)
+    with pytest.raises(Unavailable, match="still runs"):
+        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+    container.remove(force=True)
+    with pytest.raises(Conflict, match="another volume"):
+        await pool.attach(SET, host.name, adopts=False, must_exist=False)
+    with pytest.raises(Conflict, match="another volume"):
+        await pool.check_absent(SET, [host.name])
+    sh("fallocate", "--length=400M", f"{host.volume()['Mountpoint']}/large")
+    with pytest.raises(Conflict, match="no room"):
+        await pool.attach(SET, host.name, adopts=True, must_exist=True)
+    assert not host.volume()["Options"]
+
+
+async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(host):
+    pool, data = await host.owner(), VolumeData("", "c", "a", "a")
+    fill(host.data(pool))
+    facts, staged = facts_of(host.data(pool)), f"{host.name}-staged"
+    host.api.volumes.get(host.name).remove()
+    await pool.show(SET, [host.name, "other"])
+    await data.check_plain(host.name)
+    await data.create(staged, {})
+    async with data.reading(host.name) as pieces:
+        await data.write(staged, pieces)
+    (host.data(pool) / "later").touch()
+    await data.replace(host.name, staged)
+    data.close()
+    assert facts == facts_of(host.data(pool))
+
+
+async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):
+    pool = await host.owner()
+    (host.data(pool) / "last").write_text("words")
+    await pool.retire(SET, keeps=True)
+    await pool.delete(SET, [])
+    assert [] == host.api.volumes.list(filters={"name": host.name})
+    asides = Asides(pool)
+
+    def order(aside_id, *volumes):
+        return SimpleNamespace(body={"id": aside_id, "volumes": list(volumes)})
+
+    (aside,) = (await asides.listed(SimpleNamespace())).body
+    assert (SET, 1, [host.name]) == (aside["set_id"], aside["epoch"], list(aside["volumes"]))
+    *chunks, end = [one async for one in asides.read(order(aside["id"], host.name))]
+    archive = b"".join(one.payloads[0] for one in chunks)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        assert (len(archive), b"words") == (end.body, tar.extractfile("./last").read())
+    for wrong in (order("..", host.name), order(aside["id"], "..")):
+        with pytest.raises(NotFound):
+            await anext(asides.read(wrong))
+    with pytest.raises(Conflict, match="as a whole"):
+        await asides.remove(order(aside["id"], "other"))
+    await asides.remove(order(aside["id"], host.name))
+    monkeypatch.setattr(f"{BtrfsPool.__module__}.LOOK_S", 0.001)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(pool.run(), name="pool")
+        await asyncio.to_thread(eventually, lambda: not any(host.folder.iterdir()))
+        running.cancel()
+
+
+async def test_only_a_blank_device_is_formatted(host):
+    with device(host.folder) as loop:
+        await host.owner(volume_pool_device=loop)
+        host.unmount()
+        assert Contents(epoch=1) == await host.pool(volume_pool_device=loop).contents(SET)
+        host.unmount()
+        other = host.pool("b", volume_pool_device=loop)
+        assert "is not blank" in (await other.look()).obstacle
+        sh("wipefs", "--all", loop)  # data without a signature may be valuable too
+        with pytest.raises(Conflict, match="is not blank"):
+            await other.begin(SET, 1, None)
+
+
+async def test_a_folder_on_btrfs_needs_no_file(host):
+    with device(host.folder) as loop:
+        sh("mkfs.btrfs", "--quiet", loop)
+        sh("mount", "--mkdir", loop, str(host.folder / "own"))
+        there = {"volume_pool_dir": str(host.folder / "own/pools")}
+        owner, standby = await host.owner(**there), host.pool("b", **there)
+        await copy(owner, standby, "1-1-0")
+        host.shell("echo x > /data/x", remove=True)
+        await copy(owner, standby, "1-2-0", "1-1-0")
+        assert [owner.root] == list(owner.root.parent.iterdir())
+        assert {"1-1-0", "1-2-0"} == (await standby.contents(SET)).snapshots

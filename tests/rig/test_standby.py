@@ -1,0 +1,130 @@
+"""Volumes with a standby on three hosts: their data follows the service wherever it starts."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from meshswarm.model.volume_set import CopyState, VolumeSet
+from tests.rig.test_services import are_ready, view
+from tests.support.dev import Dev, eventually
+from tests.support.docker_engine import IMAGE
+from tools.rig.fleet import Fleet, fleet
+
+pytestmark = pytest.mark.engines
+
+DB = f"""
+services:
+  db:
+    image: {IMAGE}
+    command: ["sleep", "1000"]
+    volumes: [VOLUMES]
+    network_mode: none
+    stop_signal: SIGKILL
+    x-meshswarm: {{volumes: {{standby: STANDBY}}}}
+volumes:
+  old:
+  new:
+    labels: {{team: shop}}
+"""
+
+
+class Scene:
+    """The service `t_db` on three hosts."""
+
+    def __init__(self, hosts: Fleet) -> None:
+        self.hosts, self.cli = hosts, Dev(hosts.folder)
+        eventually(lambda: are_ready(hosts))
+
+    def deploy(self, *volumes: str, standby: bool) -> None:
+        mounts = ", ".join(f"{name}:/{name}" for name in volumes)
+        self.cli.deploy(DB.replace("VOLUMES", mounts).replace("STANDBY", str(standby).lower()))
+
+    def shell(self, command: str) -> str:
+        eventually(lambda: bool(self.hosts.running("t_db")))
+        (one,) = self.hosts.running("t_db")
+        return self.hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command)
+
+    def sets(self) -> list[VolumeSet]:
+        return list(view(self.hosts).volume_sets.values())
+
+    def protected(self) -> tuple[str, str]:
+        """Wait until the service runs and its standby is whole. Return the hosts of both."""
+
+        def is_whole() -> bool:
+            states = [one.state for row in self.sets() if row.is_ready for one in row.standbys]
+            return [CopyState.WHOLE] == states and bool(self.hosts.running("t_db"))
+
+        eventually(is_whole)
+        (row,), nodes = self.sets(), view(self.hosts).nodes
+        return nodes[row.owner].name, nodes[row.standbys[0].node_id].name
+
+    def runs_on(self, host: str) -> None:
+        eventually(lambda: [host] == [one.host for one in self.hosts.running("t_db")])
+
+    def in_pool(self, host: str, pattern: str) -> str:
+        """Return the content of these files in the pool, as the host's engine sees them."""
+        command = f"cat {self.hosts.folder}/{host}.volumes/*/pool/{pattern} 2>/dev/null; true"
+        return self.hosts.engines[host].shell(command)
+
+
+@pytest.fixture(scope="module")
+def scene() -> Iterator[Scene]:
+    small = {"MESHSWARM_AGENT_VOLUME_POOL_MAX_BYTES": str(512 << 20)}
+    with fleet("a", "b", "c", environment=small, has_pools=True) as hosts:
+        yield Scene(hosts)
+
+
+def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> None:
+    hosts = scene.hosts
+    scene.deploy("old", standby=False)
+    scene.shell("echo adopted > /old/file")
+    assert [] == list(hosts.folder.glob("*.volumes"))
+
+    scene.deploy("old", "new", standby=True)
+    first, second = scene.protected()
+    assert "adopted" == scene.shell("cat /old/file; echo copied > /new/file")
+    assert '"team": "shop"' in hosts.engines[first].docker("volume", "inspect", "t_new")
+    eventually(lambda: "copied" in scene.in_pool(second, "sets/*/snapshots/*/*/volumes/t_new/file"))
+
+    hosts.crash(first)
+    scene.runs_on(second)
+    assert "adopted\ncopied" == scene.shell("cat /old/file /new/file")
+    hosts.boot(first)
+    eventually(lambda: "copied" in scene.in_pool(first, "asides/*/volumes/t_new/file"))
+    eventually(lambda: are_ready(hosts))
+
+    _, third = scene.protected()
+    before = hosts.running("t_db")
+    hosts.kill_node(second)
+    hosts.start_node(second)
+    scene.shell("echo restarted > /new/file")
+    eventually(lambda: "restart" in scene.in_pool(third, "sets/*/snapshots/*/*/volumes/t_new/file"))
+    assert before == hosts.running("t_db")
+
+    scene.shell("echo last > /new/file")
+    scene.cli.run("node", "drain", second)
+    scene.runs_on(third)
+    assert "adopted\nlast" == scene.shell("cat /old/file /new/file")
+
+    scene.deploy("old", "new", standby=False)
+    eventually(lambda: not scene.sets())
+    assert "adopted\nlast" == scene.shell("cat /old/file /new/file")
+    assert "/pool/" not in hosts.engines[third].docker("volume", "inspect", "t_old", "t_new")
+
+
+def test_a_new_volume_never_is_a_plain_one_and_goes_with_volume_rm(scene: Scene) -> None:
+    scene.cli.run("stack", "rm", "t")
+    eventually(lambda: not scene.hosts.running("t_db"))
+    scene.cli.run("volume", "rm", "t_old", "t_new")
+    scene.deploy("new", standby=True)
+    scene.shell("echo first > /new/file")
+    owner, _ = scene.protected()
+    assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
+    (listed,) = scene.cli.rows("volume", "inspect", "t_new")
+    assert listed["size_bytes"] > 0
+
+    scene.cli.run("stack", "rm", "t")
+    eventually(lambda: not scene.hosts.running("t_db"))
+    scene.cli.run("volume", "rm", "t_new")
+    eventually(lambda: not scene.sets())
+    assert "" == "".join(scene.in_pool(one, "sets/*/*/epoch") for one in scene.hosts.names)
