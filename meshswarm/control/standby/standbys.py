@@ -60,7 +60,9 @@ def is_open(node: Node) -> bool:
 def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[NodeId]:
     view = state.view
     is_able = can_run(members_of(view, row))
-    taken = {row.owner}.union(*(holders_of(state, name) for name in row.volumes))
+    # A former standby first removes its copy. Otherwise it could take over from an owner that has
+    # not learned of its return, and so does not need its promises.
+    taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
     left = [node for node in able if _is_fit(state, row, node)]
     best: list[Node] = []

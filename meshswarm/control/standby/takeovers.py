@@ -41,6 +41,9 @@ STALL_MS = 120_000
 PAUSE_MS = 300_000
 """The time after a failed takeover before the leader stops the tasks for another one."""
 
+OFFERS_MS = 20_000
+"""How long a takeover whose loss a user has accepted waits for the offers of newer copies."""
+
 KERNEL_SLACK_MS = 500
 """How much later than its lease the kernel may cut off a task."""
 
@@ -95,7 +98,10 @@ def _replace_owner(
         return
     if (best := best_offer(state.view, row)) is None:
         return
-    if takeover.is_accepted or (is_bearable(row, best[1]) and not _is_awaited(state.view, row)):
+    is_awaited, until_ms = _is_awaited(state.view, row), takeover.began_ms + OFFERS_MS
+    if is_awaited and takeover.is_accepted and state.now_ms < until_ms:
+        state.wake(until_ms)
+    elif takeover.is_accepted or (is_bearable(row, best[1]) and not is_awaited):
         state.do(SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0]))
 
 

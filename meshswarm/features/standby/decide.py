@@ -40,7 +40,8 @@ def _closeness(snapshot: str) -> tuple[tuple[int, int, int], int, str]:
 
 def superfluous(row: VolumeSet, snapshots: Set[str], needed: Set[str]) -> list[str]:
     """Return the snapshots that a node can delete. It keeps its newest one and those `needed`."""
-    kept = {row.base, *(one.name for one in row.kept), *needed}
+    kept = {*(one.name for one in row.kept), *needed}
+    kept.add(row.base if row.started_epoch < row.epoch else "")
     kept.add(max(snapshots, key=order_of, default=""))
     kept.add(newest_copy(row, snapshots))
     kept.add(row.takeover.snapshot if row.takeover else "")

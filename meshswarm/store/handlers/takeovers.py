@@ -75,7 +75,7 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     row = find_set(view, command.id)
     kept = find_kept(row, command.name)
     owner = view.nodes.get(row.owner)
-    if row.takeover is not None or row.changes or not kept.is_taken:
+    if row.takeover is not None or not row.is_ready or not kept.is_taken:
         raise Conflict(f"{row.title} is being moved, set up or saved", hint="meshswarm volume ls")
     if owner is None or owner.state is NodeState.DOWN:
         raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
@@ -169,6 +169,10 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
     if command.age_ms is None:
         return Offer(snapshot=snapshot)
     lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
+    owner = view.nodes.get(row.owner)
+    if owner is not None and owner.restart_ms and not owner.is_shutting_down:
+        # Its node has ended on purpose, and has left the tasks running with a longer lease.
+        lived_until_ms += owner.restart_ms + round(1_000 * LEASE_S)
     lacks_ms = lived_until_ms - (view.clock_ms - command.age_ms)
     return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
 

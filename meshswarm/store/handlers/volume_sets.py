@@ -128,7 +128,7 @@ def set_standbys(transaction: Transaction, command: SetStandbys) -> Effects:
     """Replace the standbys."""
     view = transaction.view
     row = find_set(view, command.id)
-    if row.owner in command.node_ids or row.takeover is not None:
+    if row.takeover is not None or not {row.owner, *row.dropped}.isdisjoint(command.node_ids):
         raise Conflict(f"the standbys of {row.title} cannot change now")
     return put_set(transaction, with_standbys(view, row, command.node_ids))
 

@@ -42,6 +42,10 @@ HURRY_S = 0.2
 ASK_S = 1.0
 """The time between two questions for promises."""
 
+UNVOUCHED_MS = 3_000
+"""The age of the node's own lease from which promises are noted for the agent's next process. In a
+healthy cluster, that lease gets two seconds old."""
+
 IMAGES_AGAIN_S = 60.0
 """The time between two looks at whether a standby has the images of its sets."""
 
@@ -163,6 +167,7 @@ class SetKeeper:
             if report is not None:
                 await self._propose(report)
             is_urgent = row.takeover is not None or (row.owner == self._me and not row.is_ready)
+            is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
             with suppress(TimeoutError):
                 async with asyncio.timeout(HURRY_S if is_urgent and failures < 50 else POLL_S * 2):
                     await nudge.wait()
@@ -217,7 +222,7 @@ class SetKeeper:
         while True:
             self._promises.ask()
             await asyncio.sleep(ASK_S)
-            if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > 1_000 * ASK_S:
+            if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > UNVOUCHED_MS:
                 await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
 
     async def _keep_images(self) -> None:

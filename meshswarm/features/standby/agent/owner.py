@@ -137,7 +137,8 @@ class Owner:
         row = self._rows().get(set_id)
         if row is None or row.owner != self._me or row.standby(node_id) is None:
             return None
-        return row if self.prepared.get(set_id) == row.revision else None
+        # A copy of a revision exists only once the log knows that its changes are done.
+        return row if row.is_ready and self.prepared.get(set_id) == row.revision else None
 
     async def answer_poll(self, request: Request) -> Reply:
         """Snapshot the sets that have changed, and list the snapshots of each."""

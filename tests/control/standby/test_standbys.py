@@ -1,0 +1,50 @@
+"""Which nodes keep the copies of a set."""
+
+from meshswarm.control.standby.standbys import PATIENCE_MS
+from meshswarm.model.node import Availability
+from meshswarm.model.volume_set import StandbyPolicy
+from meshswarm.store.commands import UpdateNode
+from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
+
+
+def test_a_standby_is_in_another_zone() -> None:
+    zones = {"a": "east", "b": "east", "c": "west"}
+    world = SetWorld(*(pooled(name, labels={"zone": zone}) for name, zone in zones.items()))
+    world.deploy(stateful("db", "data"))
+    assert (A.id, "c") == (world.row.owner, world.standbys())
+
+
+def test_a_set_has_as_many_standbys_as_there_are_nodes_for() -> None:
+    assert "bc" == SetWorld.with_db(StandbyPolicy(copies=4)).standbys()
+
+
+def test_a_whole_copy_stays_until_its_replacement_is_whole() -> None:
+    world = SetWorld.with_db()
+    world.slow = {C.id}
+    world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
+    assert "bc" == world.standbys()
+    world.slow = set()
+    world.work()
+    assert "c" == world.standbys()
+
+
+def test_a_standby_that_reboots_keeps_its_place_and_a_lost_one_is_replaced() -> None:
+    world = SetWorld.with_db()
+    world.kill(B)
+    world.wait(PATIENCE_MS)
+    assert "b" == world.standbys()
+    world.wait(10_000)
+    assert ("c", (B.id,)) == (world.standbys(), world.row.dropped)
+
+
+def test_a_former_standby_is_chosen_again_only_after_it_has_removed_its_copy() -> None:
+    """It could otherwise take over at once, from an owner that does not ask for its promises."""
+    world = SetWorld.with_db()
+    world.slow = {B.id}
+    world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
+    world.do(UpdateNode(node_id=B.id, availability=Availability.ACTIVE))
+    world.do(UpdateNode(node_id=C.id, availability=Availability.DRAIN))
+    assert ("c", (B.id,)) == (world.standbys(), world.row.dropped)
+    world.slow = set()
+    world.work()
+    assert "b" == world.standbys()

@@ -1,0 +1,214 @@
+"""When a standby takes a set over, and when it must not."""
+
+import pytest
+
+from meshswarm.control.nodes.shutdown import awaited_tasks
+from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
+from meshswarm.model.node import Availability
+from meshswarm.model.volume_set import LEASE_S, TakeoverKind
+from meshswarm.store.commands import Command, UpdateNode
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
+from meshswarm.store.topics.volume_sets import (
+    AcceptLoss,
+    KeepSnapshot,
+    MoveSet,
+    RestoreSnapshot,
+    SwitchOwner,
+)
+from tests.support.deciding import decided
+from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld
+
+DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
+
+
+def _lose_owner(world: SetWorld, silent_ms: int = 15_000) -> SetWorld:
+    world.kill(A)
+    world.wait(silent_ms)
+    return world
+
+
+def _lost_ms(world: SetWorld) -> int | None:
+    assert world.row.last_switch is not None
+    return world.row.last_switch.lost_ms
+
+
+# --- a lost owner -------------------------------------------------------------------------------
+
+
+def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
+    world = _lose_owner(SetWorld.with_db(), 5_000)
+    world.offer(B, age_ms=2_000)
+    waits_ms = patience_ms(world.view, world.row, world.policy)
+    assert 1_000 * LEASE_S < waits_ms < 15_000
+    world.wait(waits_ms - 5_001)
+    assert A.id == world.row.owner
+    world.wait(1)
+    assert (B.id, 2, "1-7-0") == (world.row.owner, world.row.epoch, world.row.base)
+    assert ({"db.1": "b"}, "c", 3_000) == (world.running(), world.standbys(), _lost_ms(world))
+
+
+def test_without_an_offer_the_task_stays_with_its_node() -> None:
+    world = _lose_owner(SetWorld.with_db(), 3_600_000)
+    assert (A.id, True, 1) == (world.row.owner, world.row.is_lost, len(world.view.tasks))
+
+
+@pytest.mark.parametrize("age_ms", [60_000, None])
+def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None) -> None:
+    world = _lose_owner(SetWorld.with_db())
+    world.offer(B, age_ms=age_ms)
+    world.wait(600_000)
+    assert A.id == world.row.owner
+    world.do(AcceptLoss(id=world.row.id, takeover=1))
+    assert ({"db.1": "b"}, age_ms and 61_000) == (world.running(), _lost_ms(world))
+
+
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) -> None:
+    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    if is_accepted:
+        world.do(AcceptLoss(id=world.row.id, takeover=1))
+    world.offer(C, 7)
+    assert A.id == world.row.owner
+    world.offer(B, 8)
+    assert B.id == world.row.owner
+
+
+def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None:
+    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    world.offer(C)
+    world.do(AcceptLoss(id=world.row.id, takeover=1))
+    world.wait(OFFERS_MS)
+    assert C.id == world.row.owner
+
+
+def test_a_standby_that_is_down_is_not_awaited() -> None:
+    world = _lose_owner(SetWorld.with_db(TWO_COPIES))
+    world.offer(C)
+    world.kill(B)
+    world.wait(5_000)
+    assert C.id == world.row.owner
+
+
+def test_an_owner_that_returns_in_time_keeps_its_set_and_its_task() -> None:
+    world = _lose_owner(SetWorld.with_db(), 8_000)
+    world.offer(B)
+    world.revive(A)
+    world.wait(60_000)
+    assert (A.id, None, None) == (world.row.owner, world.row.takeover, world.row.standbys[0].offer)
+    assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))
+
+
+def test_an_owner_that_returns_too_late_keeps_its_data_aside() -> None:
+    world = _lose_owner(SetWorld.with_db())
+    world.offer(B)
+    world.revive(A)
+    world.wait(60_000)
+    assert ({"db.1": "b"}, 0) == (world.running(), world.row.spare_epoch)
+
+
+def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
+    world = _lose_owner(SetWorld.with_db(), 5_000)
+    world.offer(B)
+
+    def switches(leading_ms: int) -> bool:
+        decision = decided(
+            world.view, now_ms=world.now_ms, silent={"a": 60_000}, leading_ms=leading_ms
+        )
+        return any(isinstance(one, SwitchOwner) for one in decision.commands)
+
+    assert (False, True) == (switches(10_000), switches(15_000))
+
+
+def test_the_time_for_an_announced_restart_is_awaited_and_counts_as_lost() -> None:
+    """The node has ended, but its tasks have answered clients for all that time."""
+    world = SetWorld.with_db()
+    world.propose(AnnounceRestart(node_id=A.id, incarnation=1, restart_ms=30_000))
+    _lose_owner(world, 35_000).offer(B, age_ms=2_000)
+    world.wait(5_000)
+    assert A.id == world.row.owner
+    world.wait(5_000)
+    assert (B.id, 43_000) == (world.row.owner, _lost_ms(world))
+
+
+# --- planned takeovers --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("command", [DRAIN, AnnounceShutdown(node_id=A.id, incarnation=1)])
+def test_a_set_leaves_its_node_with_the_last_snapshot(command: Command) -> None:
+    world = SetWorld.with_db()
+    world.do(command)
+    assert world.row.takeover is not None
+    assert ({}, True) == (world.running(), world.row.takeover.is_stopped)
+    assert ["data"] == awaited_tasks(world.view, A.id)
+    world.offer(B, 6)
+    world.take_last_snapshot(7)
+    world.offer(B, 6)
+    assert A.id == world.row.owner
+    world.offer(B, 7)
+    assert ({"db.1": "b"}, 0, 1) == (world.running(), _lost_ms(world), world.row.spare_epoch)
+    assert [] == awaited_tasks(world.view, A.id)
+
+
+def test_a_move_first_makes_its_target_a_whole_standby() -> None:
+    world = SetWorld.with_db()
+    world.slow = {C.id}
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    assert ("bc", {"db.1": "a"}) == (world.standbys(), world.running())
+    world.slow = set()
+    world.work()
+    world.take_last_snapshot()
+    world.offer(C)
+    assert ({"db.1": "c"}, None, 1) == (world.running(), world.row.moves_to, len(world.standbys()))
+
+
+def test_a_drain_leaves_the_task_running_until_a_copy_is_whole() -> None:
+    world = SetWorld.with_db()
+    world.kill(B)
+    world.wait(5_000)
+    world.do(DRAIN)
+    world.wait(60_000)
+    assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))
+
+
+def test_a_move_whose_target_goes_down_is_given_up() -> None:
+    world = SetWorld.with_db()
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.kill(B)
+    world.wait(5_000)
+    assert ("b went down", None) == (world.row.failure, world.row.moves_to)
+    assert {"db.1": "a"} == world.running()
+
+
+def test_a_stalled_takeover_is_given_up_and_tried_again_after_a_pause() -> None:
+    world = SetWorld.with_db()
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    world.wait(STALL_MS + 10_000)
+    assert (None, 1) == (world.row.takeover, world.row.takeovers)
+    assert world.row.failure.startswith("it did not end within")
+    world.wait(PAUSE_MS)
+    assert 2 == world.row.takeovers
+
+
+def test_a_task_whose_drain_has_failed_runs_again_where_its_data_is() -> None:
+    world = SetWorld.with_db()
+    world.do(DRAIN)
+    world.kill(B)
+    world.wait(20_000)
+    assert ("b went down", {"db.1": "a"}) == (world.row.failure, world.running())
+
+
+def test_an_owner_that_is_lost_during_a_move_is_replaced_like_any_other() -> None:
+    world = SetWorld.with_db()
+    world.do(DRAIN)
+    _lose_owner(world).offer(B)
+    assert world.row.last_switch is not None
+    assert (TakeoverKind.LOST, {"db.1": "b"}) == (world.row.last_switch.kind, world.running())
+
+
+def test_a_restore_restarts_the_task_in_a_new_epoch_on_the_same_node() -> None:
+    world = SetWorld.with_db()
+    world.do(KeepSnapshot(id=world.row.id))
+    (kept,) = world.row.kept
+    world.do(RestoreSnapshot(id=world.row.id, name=kept.name))
+    assert (2, kept.name, 0) == (world.row.epoch, world.row.base, world.row.spare_epoch)
+    assert ({"db.1": "a"}, 2, "b") == (world.running(), len(world.view.tasks), world.standbys())

@@ -1,0 +1,79 @@
+"""What holds for a volume set after any sequence of commands, sensible or not."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from meshswarm.model.volume_set import Change, CopyState, TakeoverKind, VolumeSet
+from meshswarm.store.command_text import MAX_LENGTH, in_words
+from meshswarm.store.commands import Command, decode_command, encode_command
+from meshswarm.store.topics import volume_sets as sets
+from meshswarm.store.topics.volumes import ForgetVolumes
+from meshswarm.store.view_encoding import decode_view, encode_view
+from tests.support.builders import commit
+from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld
+
+AT_REST = SetWorld.with_db(TWO_COPIES).view
+
+
+def _commands(row: VolumeSet) -> st.SearchStrategy[Command]:
+    """Return commands about this set. Most are of its present revision and takeover."""
+    key, nodes = st.just(row.id), st.sampled_from([row.owner, B.id, C.id, A.id])
+    number, revision = (st.sampled_from([n, n, n, n - 1]) for n in (row.takeovers, row.revision))
+    names = st.sampled_from([f"{row.revision}-7-0", "1-6-0", "", *(one.name for one in row.kept)])
+    changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
+    report = {"id": key, "node_id": nodes, "revision": revision, "takeover": number}
+    return st.one_of(
+        st.builds(sets.BeginTakeover, id=key, kind=st.sampled_from(TakeoverKind), target=nodes),
+        st.builds(sets.ReportStandby, **report, snapshot=names, state=st.sampled_from(CopyState)),
+        st.builds(sets.SwitchOwner, id=key, takeover=number, node_id=nodes),
+        st.builds(sets.ReportOwner, **report, snapshot=names, kept=st.tuples(names)),
+        st.builds(sets.NoteStopped, id=key, takeover=number),
+        st.builds(sets.CancelTakeover, id=key, takeover=number),
+        st.builds(sets.AcceptLoss, id=key, takeover=number),
+        st.builds(sets.MoveSet, id=key, node_id=st.none() | nodes),
+        st.builds(sets.KeepSnapshot, id=key),
+        st.builds(sets.DropSnapshot, id=key, name=names),
+        st.builds(sets.RestoreSnapshot, id=key, name=names),
+        st.builds(sets.SetStandbys, id=key, node_ids=st.lists(nodes, max_size=2).map(tuple)),
+        st.builds(sets.ReportDropped, id=key, node_id=nodes),
+        st.builds(
+            sets.ShapeSet,
+            id=key,
+            node_id=nodes,
+            policy=st.just(row.policy),
+            services=st.just(row.services),
+            changes=changes,
+        ),
+        st.builds(ForgetVolumes, node_id=nodes, names=st.just(("data",)), force=st.booleans()),
+    )
+
+
+def _check(before: VolumeSet, after: VolumeSet) -> None:
+    standbys = {one.node_id for one in after.standbys}
+    assert after.owner not in standbys
+    assert standbys.isdisjoint(after.dropped)
+    assert after.takeover is not None or not any(one.offer for one in after.standbys)
+    assert before.started_epoch <= after.started_epoch <= after.epoch
+    assert after.revision - before.revision >= after.epoch - before.epoch >= 0
+    if after.owner != before.owner:
+        heir = before.standby(after.owner)
+        assert heir is not None
+        assert heir.offer is not None
+        assert (before.epoch + 1, heir.offer.snapshot) == (after.epoch, after.base)
+
+
+@given(st.data())
+def test_any_commands_leave_a_sound_set(data: st.DataObject) -> None:
+    view, (key,) = AT_REST, AT_REST.volume_sets
+    for _ in range(data.draw(st.integers(10, 40), label="steps")):
+        command = data.draw(_commands(before := view.volume_sets[key]))
+        assert decode_command(encode_command(command)) == command
+        assert 0 < len(in_words(command, view)) <= MAX_LENGTH
+        applied = commit(view, command)
+        view = applied.view
+        if applied.outcome.error is not None:
+            assert (before, frozenset()) == (view.volume_sets[key], frozenset(applied.changed))
+        elif key not in view.volume_sets:
+            break
+        _check(before, view.volume_sets[key])
+    assert decode_view(encode_view(view)) == view

@@ -1,0 +1,172 @@
+"""Late and repeated commands about volume sets, and what nodes are told of their sets."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.errors import Conflict
+from meshswarm.formats import codec
+from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
+from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
+from meshswarm.store.commands import Command
+from meshswarm.store.handlers.volume_sets import KEPT_RELEASES, MAX_KEPT
+from meshswarm.store.topics.volume_sets import (
+    AcceptLoss,
+    BeginTakeover,
+    CancelTakeover,
+    KeepSnapshot,
+    MoveSet,
+    NoteStopped,
+    RestoreSnapshot,
+    SetStandbys,
+    SwitchOwner,
+)
+from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
+
+
+def _refuses(world: SetWorld, command: Command) -> bool:
+    return isinstance(world.propose(command).error, Conflict)
+
+
+def _lost(world: SetWorld) -> SetWorld:
+    assert world.propose(BeginTakeover(id=world.row.id, kind=TakeoverKind.LOST)).error is None
+    return world
+
+
+def _switched(world: SetWorld) -> SetWorld:
+    _lost(world).propose(standby_report(world.row, B.id, takeover=1, snapshot="1-7-0"))
+    assert world.propose(SwitchOwner(id=world.row.id, takeover=1, node_id=B.id)).error is None
+    return world
+
+
+def test_a_switch_needs_the_offer_of_the_new_owner() -> None:
+    world = _lost(SetWorld.with_db())
+    assert _refuses(world, SwitchOwner(id=world.row.id, takeover=1, node_id=B.id))
+    assert _refuses(world, standby_report(world.row, C.id, takeover=1, snapshot="1-7-0"))
+
+
+def test_a_switch_gives_up_the_tasks_and_binds_the_slots_in_the_same_entry() -> None:
+    world = _switched(SetWorld.with_db())
+    assert ({}, B.id) == (world.running(), world.view.held_volumes["db.1"].node_id)
+
+
+def test_nothing_of_a_cancelled_takeover_counts_in_the_next() -> None:
+    world = _lost(SetWorld.with_db())
+    key, offer = world.row.id, standby_report(world.row, B.id, takeover=1, snapshot="1-7-0")
+    world.propose(offer)
+    world.propose(CancelTakeover(id=key, takeover=1))
+    _lost(world).propose(offer)
+    assert world.row.standbys[0].offer is None
+    assert _refuses(world, SwitchOwner(id=key, takeover=1, node_id=B.id))
+    assert _refuses(world, AcceptLoss(id=key, takeover=1))
+    assert _refuses(world, CancelTakeover(id=key, takeover=1))
+
+
+@pytest.mark.parametrize("snapshot", ["0-7-0", "2-7-0", "kept-1-1", "../1-7-0", ""])
+def test_only_a_snapshot_of_the_present_data_is_an_offer(snapshot: str) -> None:
+    world = _lost(SetWorld.with_db())
+    world.propose(standby_report(world.row, B.id, takeover=1, snapshot=snapshot))
+    assert world.row.standbys[0].offer is None
+
+
+def test_a_repeated_or_later_report_leaves_the_first_offer() -> None:
+    world = _lost(SetWorld.with_db())
+    offer = standby_report(world.row, B.id, takeover=1, snapshot="1-7-0", age_ms=2_000)
+    world.propose(offer)
+    first = world.row.standbys[0].offer
+    world.now_ms += 5_000
+    for report in (offer, standby_report(world.row, B.id, CopyState.BEHIND)):
+        world.propose(report)
+        assert first is not None
+        assert first == world.row.standbys[0].offer
+
+
+def test_reports_from_before_a_switch_are_refused() -> None:
+    world = SetWorld.with_db()
+    before = world.row
+    _switched(world)
+    assert _refuses(world, owner_report(before))
+    assert _refuses(world, standby_report(before, A.id))
+    assert _refuses(world, SwitchOwner(id=before.id, takeover=1, node_id=B.id))
+
+
+def test_the_last_snapshot_counts_only_after_the_stop_and_only_once() -> None:
+    world = SetWorld.with_db()
+    key = world.row.id
+    world.propose(BeginTakeover(id=key, kind=TakeoverKind.PLANNED, target=B.id))
+    world.propose(owner_report(world.row, takeover=1, snapshot="1-6-0"))
+    world.propose(NoteStopped(id=key, takeover=1))
+    for name in ("1-7-0", "1-8-0"):
+        world.propose(owner_report(world.row, takeover=1, snapshot=name))
+    assert world.row.takeover is not None
+    assert "1-7-0" == world.row.takeover.snapshot
+    world.propose(standby_report(world.row, B.id, takeover=1, snapshot="1-7-0"))
+    assert _refuses(world, SwitchOwner(id=key, takeover=1, node_id=B.id)), "its task still runs"
+
+
+def test_a_user_cannot_call_off_the_takeover_from_a_lost_owner() -> None:
+    world = _lost(SetWorld.with_db())
+    assert _refuses(world, MoveSet(id=world.row.id, node_id=None))
+
+
+def test_a_node_that_has_yet_to_remove_its_copy_cannot_be_a_standby() -> None:
+    world = SetWorld.with_db()
+    world.propose(SetStandbys(id=world.row.id, node_ids=(C.id,)))
+    assert _refuses(world, SetStandbys(id=world.row.id, node_ids=(B.id, C.id)))
+
+
+def test_a_snapshot_that_the_new_owner_may_lack_is_not_restored() -> None:
+    world = SetWorld.with_db()
+    world.do(KeepSnapshot(id=world.row.id))
+    (kept,) = _switched(world).row.kept
+    assert _refuses(world, RestoreSnapshot(id=world.row.id, name=kept.name))
+    world.propose(owner_report(world.row))
+    assert () == world.row.kept
+
+
+def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None:
+    world = SetWorld.with_db()
+    for _ in range(MAX_KEPT):
+        world.propose(KeepSnapshot(id=world.row.id))
+    assert _refuses(world, KeepSnapshot(id=world.row.id))
+    for number in range(1, KEPT_RELEASES + 2):
+        world.propose(KeepSnapshot(id=world.row.id, stack="s", stack_revision=number))
+    wanted = [*[0] * MAX_KEPT, *range(2, KEPT_RELEASES + 2)]
+    assert wanted == [one.stack_revision for one in world.row.kept]
+
+
+# --- the stream of assignments ------------------------------------------------------------------
+
+
+def test_the_owner_gets_a_task_with_a_lease_and_the_standby_gets_the_images() -> None:
+    world = SetWorld.with_db()
+    owner, standby, other = (SentAssignments(one.id).all(world.view) for one in (A, B, C))
+    (task,) = owner.upserts
+    assert (world.row.id, LEASE_S) == (task.volume_set, task.spec.stop_after_s)
+    assert [(world.row, ())] == [(one.row, one.images) for one in owner.volume_sets or ()]
+    assert ["db"] == [image.image for one in standby.volume_sets or () for image in one.images]
+    assert other.volume_sets is None
+
+
+def test_sets_are_sent_only_when_they_change_and_their_end_is_sent_too() -> None:
+    world, sent = SetWorld.with_db(), SentAssignments(B.id)
+    sent.all(world.view)
+    assert sent.next(world.view, None) is None
+    world.deploy(stateful("db", "data", standby=None))
+    encoder = Encoder()
+    for part in sent.next_in_parts(world.view, None):
+        encoder.add(part)
+    change = codec.decode(encoder.whole(), AssignmentChange)
+    assert evolve(change, upserts=(), removed=(), volume_sets=()) == change
+
+
+def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_set() -> None:
+    world, sent = SetWorld.with_db(), SentAssignments(A.id)
+    world.slow = {A.id}
+    world.deploy(stateful("db", "data", standby=None))
+    (waiting,) = (one for one in sent.all(world.view).upserts if one.task.is_live)
+    assert world.row.id == waiting.volume_set
+    world.propose(owner_report(world.row))
+    change = sent.next(world.view, None)
+    assert change is not None
+    (free,) = (one for one in change.upserts if one.task.is_live)
+    assert ("", None) == (free.volume_set, free.spec.stop_after_s)

@@ -1,0 +1,165 @@
+"""A `ModelWorld` whose nodes have volume pools, and whose agents report on volume sets."""
+
+from typing import Any
+
+from attrs import evolve
+
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Node
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.task import Task, TaskState
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_set import CopyState, PoolFacts, StandbyPolicy, VolumeSet
+from meshswarm.store.commands import Command, PutService
+from meshswarm.store.lookups.volume_sets import set_of, sorted_sets
+from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby, SetReport
+from tests.support.builders import node, service_spec
+from tests.support.model_world import ModelWorld
+
+ONE_COPY, TWO_COPIES = StandbyPolicy(), StandbyPolicy(copies=2)
+
+
+def pooled(name: str, obstacle: str = "", **fields: Any) -> Node:
+    """Return a node with a volume pool; `fields` are those of `builders.node`."""
+    plain = node(name, **fields)
+    facts = PoolFacts(obstacle=obstacle)
+    return evolve(plain, description=evolve(plain.description, volume_pool=facts))
+
+
+def stateful(
+    name: str, *volumes: str, standby: StandbyPolicy | None = ONE_COPY, **fields: Any
+) -> ServiceSpec:
+    """Return a service of containers with these volumes; `fields` are those of `service_spec`."""
+    mounts = tuple(
+        Mount(kind=MountKind.VOLUME, source=one, target=f"/{at}") for at, one in enumerate(volumes)
+    )
+    spec = service_spec(name, runtime=RuntimeKind.DOCKER, image=name, mounts=mounts, **fields)
+    return evolve(spec, standby=standby)
+
+
+A, B, C = (pooled(name) for name in "abc")
+
+
+class SetWorld(ModelWorld):
+    """Agents do all their work on sets at once. Only a test makes offers and last snapshots."""
+
+    def __init__(self, *nodes: Node) -> None:
+        super().__init__(*(nodes or (A, B, C)))
+        self.slow: set[NodeId] = set()
+        """The nodes that do no work on sets."""
+
+    @classmethod
+    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> "SetWorld":
+        """Return a world at rest, in which `db` runs on `a`, and `b` is the first standby."""
+        world = cls()
+        world.deploy(stateful("db", "data", standby=policy))
+        assert (A.id, B.id) == (world.row.owner, world.row.standbys[0].node_id)
+        return world
+
+    @property
+    def row(self) -> VolumeSet:
+        """The only set."""
+        (row,) = self.view.volume_sets.values()
+        return row
+
+    def do(self, command: Command) -> None:
+        """Commit a command that must not be refused, and let everybody react."""
+        assert self.propose(command).error is None
+        self.work()
+
+    def deploy(self, *specs: ServiceSpec) -> None:
+        """Put all services at once, and let everybody react."""
+        for spec in specs:
+            assert self.propose(PutService(spec=spec)).error is None
+        self.work()
+
+    def wait(self, duration_ms: int) -> None:
+        """Let time pass. The leader wakes up only when it has asked for that."""
+        until_ms = self.now_ms + duration_ms
+        self.work()
+        while self.wake_at_ms is not None and self.wake_at_ms <= until_ms:
+            self.now_ms = max(self.now_ms + 1, self.wake_at_ms)
+            self.work()
+        self.now_ms = until_ms
+
+    def work(self) -> None:
+        """Let the leader and the agents work until nothing is left to do at this instant."""
+        for _ in range(100):
+            self.control()
+            tasks, reports = self.movable(), self._reports()
+            for task in tasks:
+                self.step(task)
+            for report in reports:
+                self.propose(report)
+            if not tasks and not reports:
+                return
+        raise AssertionError("the cluster does not settle")
+
+    def movable(self) -> list[Task]:
+        """Return the tasks with work to do. As on real nodes, they wait for their sets."""
+        return [task for task in super().movable() if not self._waits(task)]
+
+    def _waits(self, task: Task) -> bool:
+        row = set_of(self.view, task)
+        return task.is_live and row is not None and (not row.is_ready or bool(row.takeover))
+
+    def _reports(self) -> list[SetReport]:
+        found: list[SetReport] = []
+        for row in sorted_sets(self.view):
+            found += [ReportDropped(id=row.id, node_id=one) for one in row.dropped]
+            users = tasks_using(self.view, row.owner, row.changes)
+            is_used = any(task.status.state is TaskState.RUNNING for task in users)
+            is_due = not row.is_ready or not all(one.is_taken for one in row.kept)
+            if is_due and not is_used and not row.is_ended:
+                found.append(owner_report(row, kept=tuple(one.name for one in row.kept)))
+            if row.is_ready and row.owner not in self.dead_since:
+                copying = (one for one in row.standbys if one.state is CopyState.COPYING)
+                found += [standby_report(row, one.node_id) for one in copying]
+        return [one for one in found if one.node_id not in {*self.slow, *self.dead_since}]
+
+    def offer(self, by: Node, number: int = 7, age_ms: int | None = 0) -> None:
+        """Offer a snapshot that had all writes `age_ms` before the owner fell silent."""
+        row = self.row
+        assert row.takeover is not None
+        silent_ms = self.now_ms - self.dead_since.get(row.owner, self.now_ms)
+        report = standby_report(
+            row,
+            by.id,
+            takeover=row.takeover.number,
+            snapshot=f"{row.revision}-{number}-0",
+            age_ms=None if age_ms is None else silent_ms + age_ms,
+            silent_ms=silent_ms,
+        )
+        self.do(report)
+
+    def take_last_snapshot(self, number: int = 7) -> None:
+        """Report the owner's last snapshot in a planned takeover."""
+        row = self.row
+        assert row.takeover is not None
+        name = f"{row.revision}-{number}-0"
+        self.do(owner_report(row, takeover=row.takeover.number, snapshot=name))
+
+    def running(self) -> dict[str, str]:
+        """Return the name of the node of each running task, by its service and slot."""
+        return {
+            f"{task.service_name}.{task.slot}": self.view.nodes[task.node_id].name
+            for task in self.view.tasks.values()
+            if task.status.state is TaskState.RUNNING and task.node_id is not None
+        }
+
+    def standbys(self) -> str:
+        """Return the names of the only set's standbys, as one word."""
+        return "".join(self.view.nodes[one.node_id].name for one in self.row.standbys)
+
+
+def owner_report(row: VolumeSet, **fields: Any) -> ReportOwner:
+    """Return the owner's report on the row's revision."""
+    return ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, **fields)
+
+
+def standby_report(
+    row: VolumeSet, node_id: NodeId, state: CopyState = CopyState.WHOLE, **fields: Any
+) -> ReportStandby:
+    """Return a standby's report on the row's revision."""
+    return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)
