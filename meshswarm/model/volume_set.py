@@ -148,7 +148,8 @@ class KeptSnapshot:
     """The user's words about it."""
     stack: str = ""
     stack_revision: int = 0
-    """The revision of `stack` that ran until a release took this snapshot; 0 if a user took it."""
+    """The revision of `stack` that ran until a release took this snapshot; 0 if a user took it.
+    It is 1, without a `stack`, if the services did not run as a revision says."""
     names: tuple[str, ...] = ()
     """The volumes that it contains."""
     at_ms: int = 0

@@ -138,7 +138,7 @@ def _new_stacks(command: commands.PutStack | RollBackStack, view: View) -> Itera
     """Yield the stack after the command, and after the rollback that its failure would cause."""
     if isinstance(command, RollBackStack):
         rows = [row for row in revisions_of(view, command.name) if row.number == command.to]
-        yield from (restored_spec(view, row) for row in rows)
+        yield from (restored_spec(view, row, with_data=bool(command.snapshots)) for row in rows)
         return
     yield command.spec
     goes_back = command.note is not None and command.note.rollback_on_failure
@@ -295,6 +295,7 @@ def _of_transfer(
 def _of_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterator[Touched]:
     if isinstance(command, RollBackStack):
         yield Touched("stack", command.name, command.name)
+        yield from (one for set_id in command.snapshots for one in _of_set(set_id, view))
     for stack in _new_stacks(command, view):
         yield from _of_stack(stack, view)
 

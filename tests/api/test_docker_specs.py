@@ -22,6 +22,7 @@ from meshswarm.model.resources import DeviceRequest
 from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
 from meshswarm.model.service import HealthCheck, ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_set import StandbyPolicy
 from meshswarm.store.commands import PauseRollout, PutConfig, PutService, RemoveService
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService
 from tests.support.fake_cluster import cluster_of, service, then
@@ -245,6 +246,13 @@ def test_a_rollback_after_a_deploy_returns_to_the_earlier_tasks():
     newer = evolve(DEPLOYED, task=evolve(DEPLOYED.task, user="7"))
     view = then(VIEW, PutService(spec=DEPLOYED), PutService(spec=newer))
     assert only(applied(view, changes.rollback(view, only(view)))).spec.task.user is None
+
+
+def test_a_standby_survives_updates_and_rollbacks():
+    view = updated(created(plain()), plain(ForceUpdate=1))
+    view = then(view, PutService(spec=evolve(only(view).spec, standby=StandbyPolicy())))
+    after = updated(view, plain(ForceUpdate=2)), applied(view, changes.rollback(view, only(view)))
+    assert [StandbyPolicy()] * 2 == [only(one).spec.standby for one in after]
 
 
 def test_only_an_update_without_changes_ends_a_pause_by_hand():

@@ -2,6 +2,8 @@
 
 from meshswarm.cli.disks.prune_plan import Finding
 from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cli.volumes.asides import aside_row
+from meshswarm.cli.volumes.standby import snapshot_row
 from tools.references.source import keys_of
 
 _PLACE = {
@@ -24,6 +26,46 @@ SECTIONS = (
             "service_exists": "Whether the service still exists",
             "sizes": "Bytes of each volume, by name",
             "use": "`used` now, `needed` later, `unused`, or `missing` from the node's engine",
+            "standbys": "Its standby copies; null if it has no standby",
+            "takeover": "The kind of a takeover under way: `lost`, `planned` or `restore`; or null",
+        },
+    ),
+    (
+        "Standby copy",
+        "`standbys` of `volume ls`",
+        keys_of(Copies.standby),
+        {
+            **_PLACE,
+            "node": "Node that keeps the copy",
+            "state": "`copying`, `whole` or `behind`",
+            "lag_ms": "How long ago the copy had all writes; null if that is not known",
+            "received_bytes": "Bytes of the transfer under way; null if the node did not answer",
+            "message": "Why the copy cannot be renewed",
+        },
+    ),
+    (
+        "Snapshot",
+        "`volume snapshot ls`",
+        keys_of(snapshot_row),
+        {
+            "name": "The name for `volume snapshot restore`",
+            "volumes": "The volumes that it contains",
+            "created_at": "When it was asked for",
+            "taken": "Whether its node has taken it",
+            "stack": "The stack that `stack rollback --with-data` returns to it; or null",
+            "stack_revision": "The revision of that stack at whose end it was taken; or null",
+            "message": "What it was taken for",
+        },
+    ),
+    (
+        "Data kept aside",
+        "`volume aside ls`",
+        keys_of(aside_row),
+        {
+            "name": "The name for `volume aside save`",
+            "volumes": "The volumes that it contains",
+            "node": "Node that keeps it",
+            "since": "When the node set it aside",
         },
     ),
     (

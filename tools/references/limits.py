@@ -34,6 +34,7 @@ from meshswarm.model import addresses, alert, autoscale, node, registry, task_lo
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
+from meshswarm.model.volume_set import MAX_COPIES
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,
@@ -51,6 +52,7 @@ from meshswarm.store.handlers import (
     pools,
     registries,
     stack_revisions,
+    volume_sets,
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
@@ -92,6 +94,15 @@ LIMITS = {
             "Unfinished moves and restores of volumes", _number(transfers.MAX_TRANSFERS), REFUSED
         ),
         Limit("Volumes that move together", _number(transfers.MAX_VOLUMES), REFUSED),
+        Limit("Sets of volumes with a standby", _number(volume_sets.MAX_SETS), REFUSED),
+        Limit("Volumes in one such set", _number(volume_sets.MAX_VOLUMES), REFUSED),
+        Limit("Standby copies of a set", _number(MAX_COPIES), FAULT),
+        Limit("Snapshots of a set that users take", _number(volume_sets.MAX_KEPT), REFUSED),
+        Limit(
+            "Snapshots of a set from before releases",
+            _number(volume_sets.KEPT_RELEASES),
+            "The oldest is dropped",
+        ),
         Limit("Kept backups of one volume", _number(MAX_KEPT_BACKUPS), FAULT),
         Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),
         Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),

@@ -10,6 +10,7 @@ from meshswarm.actions.checks.clashes import refuse_clashes, refuse_taken_names
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
 from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
+from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
 from meshswarm.actions.checks.volume_changes import changes_held_volumes, refuse_changed_volumes
 from meshswarm.actions.events import Tell
@@ -44,7 +45,7 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     """Check a stack that takes the place of all services and jobs with its name.
 
     :raises Invalid: if the entry would refuse a route.
-    :raises Conflict: if a port, a volume, a network or a tie cannot be as the stack says.
+    :raises Conflict: if a port, a volume, a network, a tie or a standby cannot be as asked.
     """
     check_routes(view, stack, tell)
     refuse_clashes(view, specs_of(stack), stack.name)
@@ -53,6 +54,7 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     if needs_check(view, stack):
         refuse_stuck(view, stack)
     check_ties(view, specs_of(stack), names_in(view, stack.name), tell)
+    check_standby(view, specs_of(stack), names_in(view, stack.name), tell)
 
 
 def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
@@ -72,3 +74,5 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
                 refuse_stuck(view, part, is_whole=False)
         if present is None or changes_ties(present.spec, spec):
             check_ties(view, [spec], (), tell, is_whole=False)
+    if specs:
+        check_standby(view, specs, (), tell)

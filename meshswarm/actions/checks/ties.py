@@ -82,7 +82,7 @@ def check_ties(
 
     :raises Conflict: if tied services cannot run on one node, unless they run apart already.
     """
-    if not _has_several_hosts(view):
+    if not has_several_hosts(view):
         return
     for group in groups_with(view, specs, gone):
         who, against = listed(group.names, most=MOST_NAMED), _against(view, group)
@@ -119,7 +119,7 @@ def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
     for group in all_groups(view):
         nodes = {task.node_id for task in tasks_in(view, group) if task.is_live and task.node_id}
         is_own = any(one.stack == stack for one in group.members)
-        if is_own and len(nodes) > 1 and _has_several_hosts(view) and not _against(view, group):
+        if is_own and len(nodes) > 1 and has_several_hosts(view) and not _against(view, group):
             names = " ".join(name for name in group.names if name in view.service_ids)
             tell(
                 warning(
@@ -130,7 +130,8 @@ def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
             )
 
 
-def _has_several_hosts(view: View) -> bool:
+def has_several_hosts(view: View) -> bool:
+    """Return whether the cluster's nodes are on more than one host."""
     nodes = view.nodes.values()
     return len(nodes) > 1 and not all(node.description.wire.is_loopback for node in nodes)
 

@@ -15,6 +15,7 @@ from meshswarm.actions.checks.after import (
 from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info
 from meshswarm.actions.host_paths import locate
+from meshswarm.actions.standby.snapshots import before_update
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -91,6 +92,8 @@ async def _submit(
         commands = await amend(client, view, commands)
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
         await client.propose(binding)
+    updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
+    await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))

@@ -13,6 +13,7 @@ from meshswarm.actions.checks.after import (
 )
 from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import confirm_routes
+from meshswarm.actions.checks.standby import tell_of_protection
 from meshswarm.actions.events import (
     Accepted,
     Applied,
@@ -35,6 +36,7 @@ from meshswarm.actions.stacks.prefetch import prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
+from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
@@ -123,7 +125,9 @@ async def submit(
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
-    put = revisions.with_files(put, await put_files(client, loaded, tell))
+    put = revisions.with_files(put, versions := await put_files(client, loaded, tell))
+    if choices.with_snapshots:
+        await before_deploy(client, before, spec, versions, tell)
     for command in bindings:
         await client.propose(command)
     tell(Proposing())
@@ -194,6 +198,7 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         tell(info(line))
     warn_of_names(view, spec.name, known, tell=tell)
     warn_of_running(view, goal.whole, tell)
+    tell_of_protection(view, spec.services, tell)
     await confirm_routes(client, view, spec, tell)
     tell(Serving(view))
 

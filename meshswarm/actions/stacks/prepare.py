@@ -52,6 +52,8 @@ class Choices:
     """Whether a failure returns the stack to its last good revision; None as the file says."""
     builds_on: int | None = None
     """The revision that the stack must still have; None for the one at the start of the deploy."""
+    with_snapshots: bool = True
+    """Whether the stack's volumes with a standby get a snapshot before its tasks change."""
 
 
 USUAL = Choices()

@@ -23,12 +23,15 @@ from meshswarm.actions.stacks.revisions import (
     runs_again,
     secrets_in_words,
 )
+from meshswarm.actions.standby.snapshots import loss_in_words, snapshots_for
+from meshswarm.actions.standby.takeovers import follow, switched
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
@@ -54,6 +57,10 @@ class PlannedRollback:
     spec: StackSpec
     secrets: tuple[str, ...]
     """The secrets whose replaced contents would come back."""
+    sets: tuple[VolumeSet, ...] = ()
+    """The volume sets that return to a snapshot."""
+    loss: str = ""
+    """The sentence that says which writes that gives up."""
 
 
 def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
@@ -67,9 +74,17 @@ def _changed_by_hand(view: View, revision: StackRevision) -> list[str]:
 
 
 async def plan_rollback(
-    client: Client, stack: str, to: int | None = None, *, message: str = "", tell: Tell = ignore
+    client: Client,
+    stack: str,
+    to: int | None = None,
+    *,
+    message: str = "",
+    with_data: bool = False,
+    tell: Tell = ignore,
 ) -> PlannedRollback:
     """Check the return to a revision, by default to the last one that succeeded before.
+
+    `with_data` includes the stack's volume sets, as they were when that revision was left.
 
     :raises NotFound: if the stack or the revision does not exist.
     :raises Conflict: if there is no earlier revision, or if it no longer fits the cluster.
@@ -91,8 +106,9 @@ async def plan_rollback(
     target = revision_before(view, stack) if to is None else find_revision(view, stack, to)
     latest = view.stacks[stack].revision
     command = RollBackStack(name=stack, to=target.number, builds_on=latest, message=message)
-    spec = restored_spec(view, target)
+    spec = restored_spec(view, target, with_data=with_data)
     async with rights_first(client, command):
+        data = snapshots_for(view, spec, target.number) if with_data else []
         before.check_stack(view, spec, tell)
     said = f" ({target.note.message})" if target.note.message else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
@@ -104,10 +120,16 @@ async def plan_rollback(
                 f"meshswarm stack rollback {stack} --to {latest}"
             )
         )
-    for line in migration_notes(view, target, spec, (one.spec for one in view.services_of(stack))):
+    present = (one.spec for one in view.services_of(stack))
+    for line in () if with_data else migration_notes(view, target, spec, present):
         tell(note(line))
-    secrets = tuple(secrets_brought_back(view, target))
-    return PlannedRollback(command=command, spec=spec, secrets=secrets)
+    return PlannedRollback(
+        command=evolve(command, snapshots={row.id: kept.name for row, kept in data}),
+        spec=spec,
+        secrets=tuple(secrets_brought_back(view, target, with_data=with_data)),
+        sets=tuple(row for row, _ in data),
+        loss="; ".join(loss_in_words(*one) for one in data),
+    )
 
 
 async def roll_back(
@@ -137,6 +159,8 @@ async def roll_back(
         return record.result
     with change_accepted():
         made = number_of(await client.read(Table.STACKS), name)
+    for row in plan.sets:
+        await follow(client, row, switched(row), wait_s, record)
     gone = frozenset(one for one, effect in effects if effect == "removed")
     await wait(client, evolve(goal_of(plan.spec), gone=gone), wait_s, record)
     record(info(runs_again(name, number, made)))

@@ -8,6 +8,7 @@ from itertools import count, islice
 
 from attrs import Factory, evolve, frozen
 
+from meshswarm.actions.waiting.sets import sets_to_leave, work_on_sets
 from meshswarm.control.explain.rollout import held_up
 from meshswarm.control.explain.why import while_silent
 from meshswarm.control.nodes.drain import why_here
@@ -136,7 +137,14 @@ def progress(view: View, goal: Goal) -> tuple[SlotProgress, ...]:
             slots.extend(_slots_of(view, goal, service))
             slots.extend(_run_of(view, service))
             slots.extend(_rollout_of(view, goal, service))
+            if why := work_on_sets(view, service):
+                slots.append(SlotProgress(name=name, service=name, state="waiting", why=why))
     slots.extend(_still_on(view, goal, task) for task in _to_leave(view, goal))
+    for row, why in sets_to_leave(view, goal.empty):
+        name, node, hint = row.title, node_name(view, row.owner), "meshswarm volume ls"
+        slots.append(
+            SlotProgress(name=name, service=name, state="still", node=node, why=why, hint=hint)
+        )
     left = sorted(view.tasks.values(), key=lambda task: (task.service_name, task.slot, task.id))
     leaving = (task for task in left if task.service_name in goal.gone)
     slots.extend(_leaving(view, task) for task in leaving if not task.status.state.is_terminal)

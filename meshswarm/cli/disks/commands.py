@@ -129,7 +129,8 @@ def remove_volumes(
 ) -> None:
     """Delete volumes with their data.
 
-    If several nodes have a volume of that name, choose with `--node`.
+    If several nodes have a volume of that name, choose with `--node`. Its standby copies and
+    snapshots are deleted too.
 
     Example: `meshswarm volume rm shop_data`
     """

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Sequence
 
+from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
 from meshswarm.cli.disks.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.volume_copies import Copies, Copy
@@ -42,7 +43,7 @@ class Lister:
             if self._held is None and self._sizes_within_s:
                 _say_unmeasured(view, answers)
             self._answers, self._held, self._asked_s = answers, view.held_volumes, time.monotonic()
-        return Copies(view, self._answers.items).listing()
+        return Copies(view, self._answers.items, await copy_statuses(client, view)).listing()
 
 
 def _say_unmeasured(view: View, answers: Survey) -> None:

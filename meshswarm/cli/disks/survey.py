@@ -24,6 +24,8 @@ from meshswarm.model.disk_use import (
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.lookups.disks import held_on
+from meshswarm.store.lookups.set_prospects import copies_in_words
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import View
 
@@ -106,7 +108,14 @@ async def remove(
     """
     body = codec.unstructure(RemoveRequest(item=evolve(item, holders=()), force=force))
     await (await client.reach(node.id)).call(REMOVE_METHOD, body, timeout_s=REMOVE_S)
-    if item.kind is ItemKind.VOLUME and (names := held_on(view, node.id, item.id)):
+    if item.kind is not ItemKind.VOLUME:
+        return
+    row = set_among(view, (item.id,), (node.id,))
+    if names := (item.id,) if row else held_on(view, node.id, item.id):
         # If a new task has the name by now, its slot must stay bound to the new data.
         with suppress(Conflict, NotFound):
             await client.propose(ForgetVolumes(node_id=node.id, names=names, if_unused=True))
+    if row is not None and row.names != (item.id,):
+        say(f"{item.id} leaves its standby too; snapshots have it until its whole set is removed")
+    elif row is not None and (lost := copies_in_words(view, row)):
+        say(f"with {item.id}, this deletes {lost}")

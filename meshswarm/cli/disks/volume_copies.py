@@ -4,16 +4,20 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from attrs import Factory, define
 
+from meshswarm.actions.standby.copies import Statuses
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant, node_name
 from meshswarm.control.ties.groups import specs_in
+from meshswarm.formats.wording import size, span
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
+from meshswarm.model.volume_set import Standby, VolumeSet
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
 
@@ -35,7 +39,8 @@ class Copy:
 class Copies:
     """The cluster's volumes: those that tasks have used, and those that its nodes created."""
 
-    def __init__(self, view: View, stored: Stored) -> None:
+    def __init__(self, view: View, stored: Stored, statuses: Statuses | None = None) -> None:
+        self._statuses = statuses or {}
         self._view, self._stored, self._needs = view, stored, Needs(view)
         self._copies: dict[tuple[str, NodeId], Copy] = {}
         for held in sorted(view.held_volumes.values(), key=_order):
@@ -99,6 +104,7 @@ class Copies:
                 Column("SIZE", size_cell, is_kept=True),
                 Column("USE", "use"),
                 Column("SINCE", "since"),
+                *([Column("STANDBY", _standby_cell, is_note=True)] if view.volume_sets else []),
             ),
             rows=rows,
         )
@@ -110,6 +116,7 @@ class Copies:
         sizes = {one.name: one.item.size_bytes if one.item else None for one in copies}
         last = held if held and held.node_id == node_id else None
         uses = {self._use_of(copy) for copy in copies}
+        in_set = set_among(view, names, (node_id,))
         if last and last.unnamed_of:
             names = [*names, "unnamed"]
             sizes["unnamed"], use = self._unnamed(last, node_id)
@@ -125,6 +132,20 @@ class Copies:
             "size_bytes": _sum(list(sizes.values())),
             "sizes": sizes,
             "use": next((use for use in ("used", "missing", "needed") if use in uses), "unused"),
+            "standbys": in_set and [self.standby(in_set, one) for one in in_set.standbys],
+            "takeover": in_set.takeover.kind.value if in_set and in_set.takeover else None,
+        }
+
+    def standby(self, row: VolumeSet, standby: Standby) -> Row:
+        """Return the state of one copy of a set."""
+        status = self._statuses.get((row.id, standby.node_id))
+        return {
+            "node": node_name(self._view, standby.node_id),
+            "node_state": self._state_of(standby.node_id),
+            "state": standby.state.value,
+            "lag_ms": status.lag_ms if status else None,
+            "received_bytes": status.received_bytes if status else None,
+            "message": standby.obstacle,
         }
 
     def _use_of(self, copy: Copy) -> str:
@@ -176,6 +197,24 @@ def _order(held: HeldVolumes) -> tuple[str, int, str]:
 
 def _service_cell(row: Row) -> str:
     return "exists" if row["service_exists"] else "removed" if row["service"] else ""
+
+
+def _standby_cell(row: Row) -> str:
+    if not isinstance(copies := row["standbys"], list):
+        return ""
+    said = "; ".join(map(_copy_in_words, copies)) or "no copy"
+    return f"takeover under way; {said}" if row["takeover"] else said
+
+
+def _copy_in_words(copy: Row) -> str:
+    lag_ms, received, more = copy["lag_ms"], copy["received_bytes"], "lag unknown"
+    if received is None:
+        more = "node is down" if copy["node_state"] == "down" else "no answer"
+    elif copy["state"] == "copying":
+        more = f"{size(received)} received"
+    elif isinstance(lag_ms, int):
+        more = f"lag {span(lag_ms)}"
+    return ", ".join(filter(None, (f"{copy['node']} {copy['state']}", more, str(copy["message"]))))
 
 
 def _sum(sizes: Sequence[int | None]) -> int | None:

@@ -49,6 +49,10 @@ DetachDeploy = Annotated[
         help="Do not wait for the rollout. A stack that exists still waits for its new images.",
     ),
 ]
+NoSnapshot = Annotated[
+    bool,
+    typer.Option("--no-snapshot", help="Take no snapshot of volumes with a standby beforehand."),
+]
 DryRun = Annotated[
     bool,
     typer.Option(
@@ -76,6 +80,7 @@ def deploy(
     output: Output = None,
     message: Message = "",
     rollback_on_failure: RollbackOnFailure = None,
+    no_snapshot: NoSnapshot = False,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
 
@@ -100,6 +105,7 @@ def deploy(
         with_logins=with_logins,
         message=message,
         rollback_on_failure=rollback_on_failure,
+        with_snapshots=not no_snapshot,
     )
     if dry_run:
         _show_changes(options, loaded, choices)

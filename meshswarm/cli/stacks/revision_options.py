@@ -26,7 +26,10 @@ RollbackOnFailure = Annotated[
     ),
 ]
 Yes = Annotated[
-    bool, typer.Option("--yes", "-y", help="Bring back replaced secrets without asking.")
+    bool,
+    typer.Option(
+        "--yes", "-y", help="Bring back replaced secrets, or earlier data, without asking."
+    ),
 ]
 
 

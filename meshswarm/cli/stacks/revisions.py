@@ -15,6 +15,7 @@ from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
 from meshswarm.cli.stacks.revision_options import Message, Yes, confirm
+from meshswarm.cli.terminal import question
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
@@ -195,17 +196,27 @@ def rollback(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    with_data: Annotated[
+        bool,
+        typer.Option(
+            "--with-data",
+            help="Also return volumes with a standby to their state at the end of that revision.",
+        ),
+    ] = False,
 ) -> None:
     """Return a whole stack to an earlier revision.
 
     Services, jobs, configs, secrets and images return together, and the command waits until they
-    run. Data in volumes stays as it is, and a migration that has completed does not run again.
+    run. Without `--with-data`, data in volumes stays as it is, and a migration that has completed
+    does not run again.
 
     Example: `meshswarm stack rollback shop --to 3`
     """
     options = options_of(ctx, output)
-    planning = partial(plan_rollback, stack=stack, to=to, message=message, tell=options.on_notice)
-    plan = ask(options, planning)
+    planning = partial(plan_rollback, stack=stack, to=to, message=message, with_data=with_data)
+    plan = ask(options, partial(planning, tell=options.on_notice))
+    if plan.loss:
+        question.confirm(plan.loss, "Roll back?", yes=yes)
     if plan.secrets and not yes and sys.stdin.isatty():
         confirm(secrets_in_words(plan.secrets))
         yes = True

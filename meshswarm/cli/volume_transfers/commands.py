@@ -20,6 +20,7 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTi
 from meshswarm.features.volume_transfers.decide import holder_of, plan_move
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
+from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import Table, View
@@ -87,7 +88,8 @@ def move(
 
     That node first gets the images. Then the tasks stop, and start there once all data is checked
     and on the disk. Their other named volumes move too. Then the old copy is removed. If the move
-    fails, the tasks start where they were.
+    fails, the tasks start where they were. A volume with a standby is copied while its tasks
+    keep running, and its former node keeps a copy.
 
     Example: `meshswarm volume move shop_data --to n2`
     """
@@ -104,8 +106,9 @@ def move(
         )
     except KeyboardInterrupt:
         say(
-            "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far, "
-            f"and `meshswarm volume move {volume} --cancel` gives it up"
+            "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far "
+            f"(with a standby: `volume ls`), and `meshswarm volume move {volume} --cancel` "
+            "gives it up"
         )
         raise typer.Exit(130) from None
 
@@ -120,11 +123,19 @@ async def _move(
     detach: bool,
     timeout_s: float | None,
 ) -> None:
+    from meshswarm.actions.standby import takeovers
     from meshswarm.actions.waiting.slots import Goal
     from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.terminal.progress import wait
+    from meshswarm.cli.terminal.progress import printing, wait
 
     view = await client.read(*TABLES)
+    in_set = sets_by_volume(view).get(volume)
+    if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
+        with printing(options) as tell:
+            await takeovers.move(
+                client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell
+            )
+        return
     target = view.find_node(to)
     holder = holder_of(view, volume) if source is None else view.find_node(source).id
     begun = transfer_using(view, holder, volume)
@@ -201,7 +212,14 @@ async def follow(client: "Client", transfer_id: str) -> None:
 async def _cancel(
     client: "Client", options: Options, volume: str, source: str | None, force: bool
 ) -> None:
-    view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES)
+    from meshswarm.actions.standby.takeovers import cancel_move
+    from meshswarm.cli.terminal.progress import printing
+
+    view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
+    if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:
+        with printing(options) as tell:
+            await cancel_move(client, in_set, tell)
+        return
     rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
     if source is not None:
         rows = [row for row in rows if row.source == view.find_node(source).id]

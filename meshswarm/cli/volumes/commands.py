@@ -9,15 +9,19 @@ from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.disks.named_volumes import Lister
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_backups import commands as backups
 from meshswarm.cli.volume_transfers import commands as volume_move
+from meshswarm.cli.volumes import asides, standby
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import TABLES
+from meshswarm.store.lookups.set_prospects import copies_in_words
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
 
@@ -39,6 +43,7 @@ def ls(
     """List the volumes of all nodes, with their services and sizes.
 
     Volumes that no service uses now are listed too, until `volume rm` or `volume prune`.
+    Volumes with a standby show the node, the state and the lag of each copy.
 
     Example: `meshswarm volume ls --filter node=n1`
     """
@@ -76,25 +81,28 @@ def forget(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Forget the volumes even if a task on the node uses one of them."
+            "--force", help="Forget the volumes even if a task uses one, or a standby has a copy."
         ),
     ] = False,
     output: Output = None,
 ) -> None:
     """Let tasks start elsewhere without the data in these volumes.
 
-    Use this command for volumes whose node is lost. Nothing is deleted: the volumes stay with the
-    engine of their host, if the host still exists.
+    Use this command for volumes whose node is lost. The volumes stay on their host, if the host
+    still exists. Only their standby copies and snapshots are deleted.
 
     Example: `meshswarm volume forget shop_data --node n1`
     """
 
     async def work(client: Client) -> list[tuple[str, str]]:
-        view = await client.read(Table.HELD_VOLUMES, Table.NODES)
+        view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS)
         done: list[tuple[str, str]] = []
         for node_id in [_node_id(view, name) for name in node]:
             command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
             done += (await client.propose(command)).effects
+            if (row := set_among(view, volumes, (node_id,))) is not None:
+                lost = copies_in_words(view, row)
+                say(f"its node keeps {row.title} aside{lost and f'; this deletes {lost}'}")
         return done
 
     options = options_of(ctx, output)
@@ -118,6 +126,9 @@ def _node_id(view: View, text: str) -> NodeId:
 
 app.command("move")(volume_move.move)
 app.command("moves")(volume_move.moves)
+app.command("takeover")(standby.takeover)
+app.add_typer(standby.snapshot_app, name="snapshot")
+app.add_typer(asides.app, name="aside")
 app.command("backup")(backups.backup)
 app.command("restore")(backups.restore)
 app.add_typer(backups.kept_app, name="backups")

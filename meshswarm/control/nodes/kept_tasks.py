@@ -5,7 +5,8 @@ from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.volume_sets import set_of
+from meshswarm.store.lookups.set_prospects import prospect_of, sets_keeping
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 
@@ -17,16 +18,16 @@ def is_kept(view: View, task: Task) -> bool:
     """Return whether the task's data keeps it on its node, however long a drain waits.
 
     Global tasks and those of jobs end by themselves, and so does a task with a drain deadline or
-    with volumes that are being moved or have a standby.
+    with volumes that are being moved or that a standby is taking over.
     """
     service, node_id = view.services.get(task.service_id), task.node_id
     if service is None or node_id is None or not task.is_live or not task.slot:
         return False
     if service.spec.mode.is_job or goes_by_ms(view, task) is not None:
         return False
-    if (row := set_of(view, task)) is not None and row.standbys:
-        return False
     volumes = held_by(view, task)
+    if (row := set_among(view, volumes, (node_id,))) is not None:
+        return bool(prospect_of(view, row).command)
     return bool(volumes) and not any(transfer_using(view, node_id, one) for one in volumes)
 
 
@@ -34,6 +35,8 @@ def way_off(view: View, task: Task) -> str:
     """Return the command that lets a kept task leave its node."""
     assert task.node_id is not None, "a kept task has a node"
     volumes, is_down = held_by(view, task), is_lost(view, task.node_id)
+    if (row := set_among(view, volumes, (task.node_id,))) is not None:
+        return str(prospect_of(view, row))
     if not is_down and (move := move_advice(view, volumes, name_of(view, task.node_id))):
         return move
     force = "" if is_down else " --force"
@@ -41,9 +44,10 @@ def way_off(view: View, task: Task) -> str:
 
 
 def why_node_stays(view: View, node_id: NodeId) -> list[str]:
-    """Return a sentence for each task that keeps the node from leaving the cluster."""
+    """Return a sentence for each task or set that keeps the node until a user acts."""
     kept = (task for task in view.tasks_on(node_id) if is_kept(view, task))
-    return [
+    kept = (task for task in kept if not set_among(view, held_by(view, task), (node_id,)))
+    return [str(one) for one in sets_keeping(view, node_id) if one.command][:MOST_NAMED] + [
         f"{name_of(view, node_id)} stays as long as {task.service_name}.{task.slot} has its "
         f"volumes there; {way_off(view, task)}"
         for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]

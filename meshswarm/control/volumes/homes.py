@@ -26,7 +26,8 @@ from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Task
-from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.store.lookups.set_prospects import prospect_of
+from meshswarm.store.lookups.volume_sets import set_among, sets_by_volume
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
@@ -301,6 +302,9 @@ def waits_there(view: View, task: Task) -> str:
     if (group := group_of(view, service)) is not None:
         company = company_in_words(group, owner_of(view, service))
         said = f"it {company}, and their data ({', '.join(volumes)}) is there"
+    row = set_among(view, volumes, (task.node_id,))
+    if row is not None and (_is_closed(view, task.node_id) or is_lost(view, task.node_id)):
+        return f"{said}; {prospect_of(view, row)}"
     if _is_closed(view, task.node_id):
         name = _name(view, task.node_id)
         move = move_advice(view, volumes, name)
@@ -333,7 +337,7 @@ def _are(volumes: Sequence[str], unnamed: str) -> str:
     return f"its volumes {', '.join(names)}{others} are"
 
 
-def _way_out(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
+def _way_out(view: View, volumes: Sequence[str], nodes: Iterable[NodeId]) -> str:
     """Return the end of a sentence: the command that lets a slot with volumes on these nodes start.
 
     Data is given up only for nodes that are lost. A node that takes no new tasks still has it.
@@ -343,6 +347,8 @@ def _way_out(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str
     if closed:
         return f"; to start it there: meshswarm node activate {' '.join(closed)}"
     if all(is_lost(view, one) for one in nodes):
+        if (row := set_among(view, volumes, nodes)) is not None:
+            return f"; {prospect_of(view, row)}"
         return f"; to start it without that data: {forget_command(view, volumes, nodes)}"
     return ""
 

@@ -5,6 +5,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.volumes import forget_node_volumes
+from meshswarm.store.lookups.set_prospects import sets_keeping
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -42,8 +43,11 @@ def forget_node(transaction: Transaction, command: ForgetNode) -> Effects:
 def remove_node(transaction: Transaction, node: Node) -> None:
     """Delete a node and the rows of its tasks.
 
-    :raises Conflict: if one of these tasks is live and has volumes on the node.
+    :raises Conflict: if one of these tasks is live and has volumes on the node, or if a volume
+        set needs the node.
     """
+    for reason in sets_keeping(transaction.view, node.id):
+        raise Conflict(reason.text, hint=reason.command or "try again then")
     refuse_live_volumes(transaction.view, node)
     forget_node_volumes(transaction, node)
     for task in transaction.view.tasks_on(node.id):

@@ -19,7 +19,7 @@ from meshswarm.model.stack_revision import (
     StackRevision,
 )
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
-from meshswarm.store.handlers import configs, files, rollouts, services
+from meshswarm.store.handlers import configs, files, rollouts, services, takeovers
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     last_succeeded,
@@ -28,7 +28,9 @@ from meshswarm.store.lookups.stack_revisions import (
     revisions_of,
     secrets_brought_back,
 )
+from meshswarm.store.lookups.volume_sets import find_set
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
+from meshswarm.store.topics.volume_sets import RestoreSnapshot
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -75,7 +77,11 @@ def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects
     """Restore a revision. Nothing is recorded if the stack is exactly as that revision says."""
     target = find_revision(transaction.view, command.name, command.to)
     check_latest(transaction.view, command.name, command.builds_on)
-    effects, revision = _restore(transaction, target, command.message)
+    with_data = bool(command.snapshots)
+    effects, revision = _restore(transaction, target, command.message, with_data=with_data)
+    for set_id, name in sorted(command.snapshots.items()):
+        takeovers.restore(transaction, RestoreSnapshot(id=set_id, name=name))
+        effects += tuple((one, "data restored") for one in find_set(transaction.view, set_id).names)
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)
     return effects
@@ -141,7 +147,7 @@ def _latest_at(view: View, stack: str, version: Version) -> StackRevision:
 
 
 def _restore(
-    transaction: Transaction, target: StackRevision, message: str
+    transaction: Transaction, target: StackRevision, message: str, *, with_data: bool = False
 ) -> tuple[Effects, StackRevision]:
     """Put the stack as the revision has it. Returns the effects, and the revision to record."""
     before, name = evolve(transaction.view), target.spec.name
@@ -156,7 +162,7 @@ def _restore(
             )
         if file.is_own and _restore_file(transaction, file, content):
             restored.append((file.name, f"{file.kind.value} restored"))
-    spec = restored_spec(before, target)
+    spec = restored_spec(before, target, with_data=with_data)
     effects = services.put_stack(transaction, PutStack(spec=spec))
     for service in transaction.view.services_of(name):
         if service.id in before.services and before.services[service.id].revision != (

@@ -12,6 +12,7 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
 from meshswarm.store.handlers.volume_sets import put_set, without_volumes
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 from meshswarm.store.transaction import Transaction
@@ -83,6 +84,7 @@ def forget_volumes(transaction: Transaction, command: ForgetVolumes) -> Effects:
     node = view.nodes.get(command.node_id)
     where = node.name if node is not None else command.node_id
     unknown = names - {name for row in bound for name in _names_on(row, command.node_id)}
+    unknown -= {name for name in unknown if set_among(view, (name,), (command.node_id,))}
     if unknown or not names:
         raise NotFound(
             f"no slot is bound to {where} by a volume {', '.join(sorted(unknown))}",

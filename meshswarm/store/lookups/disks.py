@@ -17,6 +17,7 @@ from meshswarm.model.disk_use import Item, ItemKind, id_key, images_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
+from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import Table, View
@@ -88,6 +89,8 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     """Return who uses the node's volume right now, or is about to."""
     if (transfer := transfer_using(view, node_id, volume)) is not None:
         return [title_of(view, transfer)]
+    if (row := set_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
+        return [f"the takeover of {row.title}"]
     tasks = (one for one in tasks_with(view, node_id, volume) if not one.status.state.is_terminal)
     return sorted({f"{one.service_name}.{one.slot or node_id}" for one in tasks})
 

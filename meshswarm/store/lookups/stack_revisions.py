@@ -79,13 +79,14 @@ def migrations_of(stack: StackSpec) -> list[ServiceSpec]:
     return [spec for spec in stack.services if spec.mode.is_job or spec.name in awaited]
 
 
-def restored_spec(view: View, revision: StackRevision) -> StackSpec:
+def restored_spec(view: View, revision: StackRevision, *, with_data: bool = False) -> StackSpec:
     """Return the stack that a rollback to the revision asks for.
 
     A migration that has completed keeps its present version, and so does not run again: its old
-    version would meet data that it does not know.
+    version would meet data that it does not know. If the data returns too, so does the migration:
+    otherwise the next deploy would take its new version for done.
     """
-    migrations = {spec.name for spec in migrations_of(revision.spec)}
+    migrations = {spec.name for spec in migrations_of(revision.spec) if not with_data}
 
     def restored(spec: ServiceSpec) -> ServiceSpec:
         present = view.service_named(spec.name)
@@ -124,9 +125,12 @@ def replaced_secrets(view: View, uses: Iterable[FileUse], present: Iterable[File
     )
 
 
-def secrets_brought_back(view: View, revision: StackRevision) -> list[str]:
+def secrets_brought_back(
+    view: View, revision: StackRevision, *, with_data: bool = False
+) -> list[str]:
     """Return the secrets whose replaced contents a rollback to the revision would bring back."""
-    wanted = (use for spec in restored_spec(view, revision).services for use in spec.task.files)
+    stack = restored_spec(view, revision, with_data=with_data)
+    wanted = (use for spec in stack.services for use in spec.task.files)
     present = (use for row in view.services_of(revision.spec.name) for use in row.spec.task.files)
     own = (file.use for file in revision.files if file.is_own)
     return sorted({*replaced_secrets(view, wanted, present), *replaced_secrets(view, own, ())})

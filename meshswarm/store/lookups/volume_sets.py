@@ -1,6 +1,6 @@
 """Find the set of a volume or a task, and the specs that move with a set."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
@@ -50,6 +50,12 @@ def set_of(view: View, task: Task) -> VolumeSet | None:
             if row is not None and row.owner == task.node_id:
                 return row
     return None
+
+
+def set_among(view: View, volumes: Iterable[str], nodes: Collection[NodeId]) -> VolumeSet | None:
+    """Return the first set that has one of these volumes on one of these nodes, if any."""
+    rows = filter(None, map(sets_by_volume(view).get, volumes))
+    return next((row for row in rows if row.owner in nodes), None)
 
 
 def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:

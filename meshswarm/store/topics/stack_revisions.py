@@ -1,6 +1,8 @@
 """Define the commands that roll a stack back, and that record how its revision has ended."""
 
-from attrs import frozen
+from collections.abc import Mapping
+
+from attrs import Factory, frozen
 
 from meshswarm.ids import Version
 from meshswarm.model.stack_revision import RevisionOutcome
@@ -17,6 +19,8 @@ class RollBackStack:
     to: int
     builds_on: int | None = None
     message: str = ""
+    snapshots: Mapping[str, str] = Factory(dict)
+    """The kept snapshot to which each of these volume sets returns, in the same log entry."""
 
 
 @frozen(kw_only=True)

@@ -181,7 +181,7 @@ def rollback(view: View, service: Service) -> PostService:
     if history is None or history.previous is None:
         raise Invalid(f"service {service.spec.name} does not have a previous spec")
     return PostService(
-        spec=history.previous,
+        spec=evolve(history.previous, standby=service.spec.standby),  # Docker cannot see it
         version=service.version,
         wording=history.previous_wording,
         back_to=history.previous_revision,

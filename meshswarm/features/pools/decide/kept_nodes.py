@@ -10,6 +10,7 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.node_pool import PoolNode, PoolPhase
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.pools import why_kept
+from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import View
 
@@ -17,7 +18,7 @@ from meshswarm.store.view import View
 def why_node_stays(view: View, node_id: NodeId) -> str:
     """Return what the cluster would lose with this node, apart from room; empty if nothing."""
     node = view.nodes.get(node_id)
-    held = node and (_backups_on(view, node) or _last_image_on(view, node))
+    held = node and (_backups_on(view, node) or _last_image_on(view, node) or _set_on(view, node))
     return held or why_kept(view, node_id)
 
 
@@ -59,6 +60,11 @@ def _backups_on(view: View, node: Node) -> str:
         if node.name == backup.node:
             return f"the backups of {backup.volume} are made from it"
     return ""
+
+
+def _set_on(view: View, node: Node) -> str:
+    rows = (row for row in sorted_sets(view) if row.owner == node.id or row.standby(node.id))
+    return next((f"it has {row.title} or its standby copy" for row in rows if row.names), "")
 
 
 def _backups(view: View) -> list[BackupSpec]:

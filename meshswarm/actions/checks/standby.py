@@ -1,0 +1,244 @@
+"""Refuse specs whose volumes could not be taken over, and say what a standby changes. Pure."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import filterfalse
+
+from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
+from meshswarm.actions.events import Tell, note, warning
+from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
+from meshswarm.control.scheduling.loads import Load
+from meshswarm.control.standby.standbys import can_run
+from meshswarm.control.standby.wanted import Wanted, volumes_in, wishes_of
+from meshswarm.control.ties.finding import Group, groups_of, most_replicas
+from meshswarm.control.ties.groups import specs_in
+from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.errors import Conflict
+from meshswarm.formats.wording import count, listed
+from meshswarm.ids import NodeId
+from meshswarm.model.host_data import data_paths
+from meshswarm.model.network import NetworkMode
+from meshswarm.model.node import Node
+from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.lookups.disks import can_mean
+from meshswarm.store.lookups.set_prospects import copies_in_words
+from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.store.view import View
+
+HELP = "meshswarm help standby"
+
+
+class _Layout:
+    """The sets that all specs of a cluster ask for."""
+
+    def __init__(self, view: View, specs: Sequence[ServiceSpec]) -> None:
+        found = groups_of(specs, view.networks.keys())
+        self.groups: Mapping[str, Group] = {name: one for one in found for name in one.names}
+        self.view, self.specs, self.wishes = view, specs, wishes_of(specs, self.groups)
+        self.holders: dict[str, set[NodeId]] = {}
+        """The nodes that have data of each volume."""
+        for held in view.held_volumes.values():
+            for name, node_id in places_of(held).items():
+                self.holders.setdefault(name, set()).add(node_id)
+        for name, row in sets_by_volume(view).items():
+            self.holders.setdefault(name, set()).add(row.owner)
+
+    def rows_of(self, wanted: Wanted) -> list[VolumeSet]:
+        """Return the present sets that have some of these volumes."""
+        return [row for row in sorted_sets(self.view) if not wanted.names.isdisjoint(row.names)]
+
+    def faults(self) -> Iterator[tuple[Collection[str], Conflict]]:
+        """Yield each reason why a standby cannot work, after the services that it concerns."""
+        for spec in self.specs:
+            if spec.standby and (fault := _fault_of_asker(spec)):
+                yield [spec.name], Conflict(f"{spec.name} {fault[0]}", hint=fault[1])
+        for wanted in self.wishes.sets:
+            own = {spec.name: spec for spec in wanted.members}
+            for group in filter(None, map(self.groups.get, list(own))):
+                own |= {spec.name: spec for spec in group.members}
+            asker = next(spec.name for spec in wanted.members if spec.standby)
+            for spec in own.values():
+                who = spec.name if spec.standby else f"{spec.name}, which moves with {asker},"
+                for text, hint in _faults_of_member(spec):
+                    yield own, Conflict(f"{who} {text}", hint=hint)
+            yield from ((own, one) for one in self._faults_of_set(wanted, asker))
+
+    def _faults_of_set(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
+        view, rows = self.view, self.rows_of(wanted)
+        for spec in (one for one in self.specs if one.mode.is_global):
+            for source in volumes_of(spec.task):
+                if any(can_mean(source, name) for name in wanted.names):
+                    yield Conflict(
+                        f"{spec.name} is global and mounts {source}, which has a standby",
+                        hint="only one node may use that volume: give the service one replica",
+                    )
+        if len(rows) > 1:
+            yield Conflict(
+                f"{asker} would join {rows[0].title} and {rows[1].title}, which have their own "
+                "standbys",
+                hint="first deploy without `standby` for one of them, which deletes its snapshots",
+            )
+        yield from self._faults_of_data(wanted, has_set=bool(rows))
+        if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
+            yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
+        new = (one for one in self.wishes.sets if sets_by_volume(view).keys().isdisjoint(one.names))
+        if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_SETS:
+            yield Conflict(f"with {asker}, more than {MAX_SETS} sets have a standby, the limit")
+        members, needed = list(wanted.members), wanted.policy.copies + 1
+        unfit = list(filterfalse(can_run(members), view.sorted_nodes()))
+        if (fit := len(view.nodes) - len(unfit)) < needed:
+            yield Conflict(
+                f"{asker} and its standby need {needed} nodes, and {count(fit, 'node')} can run it",
+                details=[why_unfit(node, members) for node in unfit[:MOST_NAMED]],
+                hint=f"correct that, add a node, or ask for fewer copies: {HELP}",
+            )
+
+    def _faults_of_data(self, wanted: Wanted, *, has_set: bool) -> Iterator[Conflict]:
+        places = sorted((name, on) for name in wanted.names for on in self.holders.get(name, ()))
+        said = [f"{name} on {name_of(self.view, on)}" for name, on in places]
+        if len({on for _, on in places}) > 1:
+            yield Conflict(
+                f"volumes with one standby must be on one node, but there is {listed(said)}",
+                hint="bring them together with `meshswarm volume move`, or remove an outdated one "
+                "with `meshswarm volume rm VOLUME --node NODE --force`",
+            )
+        elif places and not has_set:
+            node = self.view.nodes.get(places[0][1])
+            if node is None or not node.description.keeps_sets:
+                yield Conflict(
+                    f"{said[0]} cannot get a standby there",
+                    details=[why_unfit(node, []) if node else "that node has left the cluster"],
+                    hint=f"correct that, or first: meshswarm volume move {places[0][0]} --to NODE",
+                )
+
+
+def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
+    """Return why the node cannot own a set of these services; "" if it can."""
+    if (pool := node.description.volume_pool) is None:
+        return f"{node.name} has no volume pool, which needs Docker and meshswarm 0.4"
+    if pool.obstacle:
+        return f"{node.name} has no volume pool: {pool.obstacle}"
+    for spec in members:
+        checks = (offers_runtime, *(check for check, matters in BY_NODE if matters(spec.task)))
+        if against := first_refusal(checks, node, spec.task, Load(), spec.name):
+            return f"{node.name} {against}, so it cannot run {spec.name}"
+    return ""
+
+
+def _fault_of_asker(spec: ServiceSpec) -> tuple[str, str] | None:
+    if spec.task.runtime is not RuntimeKind.DOCKER:
+        return "is a plain process, which cannot have a standby", "run it in a container"
+    if spec.mode.is_global:
+        return "is global, so no other node can take over", "give it one replica"
+    if not volumes_in(spec, 1):
+        return "asks for a standby, but has no named volume on its node", (
+            "keep its data in a volume such as `data:/var/lib/data`, without `driver_opts`"
+        )
+    return None
+
+
+def _faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Yield why the service cannot move with a set, each time with the hint."""
+    task, own = spec.task, volumes_in(spec, 1)
+    if task.runtime is not RuntimeKind.DOCKER:
+        yield "is a plain process, which cannot have a standby", "run it in a container"
+    if spec.on_lost_node is LostNode.WAIT and (paths := data_paths(spec)):
+        yield (
+            f"keeps data in the path {paths[0]}, which no standby copies",
+            ("use a named volume, mount the path read-only, or list it in `shared_paths`"),
+        )
+    for source in (one for one in volumes_of(task) if name_for(one, spec.name, "1") not in own):
+        yield (
+            f"keeps data in {source}, which no standby copies",
+            ("use a volume without `driver_opts`, and without a node's name in its own"),
+        )
+    if task.network_mode is NetworkMode.HOST:
+        yield (
+            "uses the host's network, where it cannot be cut off before a takeover",
+            ("remove `network_mode: host`, and publish its ports"),
+        )
+    if own and spec.on_lost_node is LostNode.EMPTY:
+        yield "would start empty on a lost node, despite the standby", "remove `on_lost_node`"
+    if own and task.stop_after_s is not None:
+        yield "sets `stop_after`, but a standby has its own lease", "remove `stop_after`"
+    if most_replicas(spec) > 1 and (common := sorted({*own} & {*volumes_in(spec, 2)})):
+        yield (
+            f"would have several replicas on {common[0]}, which has a standby",
+            ("run one replica, or put {{.Task.Slot}} in the volume's name"),
+        )
+
+
+def check_standby(
+    view: View, specs: Sequence[ServiceSpec], gone: Collection[str], tell: Tell
+) -> None:
+    """Check these specs, which replace the services in `gone`, and report what they do to sets.
+
+    :raises Conflict: if they bring a new fault. A present one only gives a warning, so that a
+        running service can still be changed when a node has lost its pool.
+    """
+    present, names = specs_in(view), {spec.name for spec in specs}
+    after = [*(one for one in present if one.name not in names and one.name not in gone), *specs]
+    if not view.volume_sets and not any(spec.standby for spec in after):
+        return
+    old, new = _Layout(view, present), _Layout(view, after)
+    known = {fault.message for _, fault in old.faults()}
+    faults = list(new.faults())
+    for _, fault in faults:
+        if fault.message not in known:
+            raise fault
+    own = ((one.message, *one.details) for who, one in faults if not names.isdisjoint(who))
+    for text in dict.fromkeys(own):
+        tell(warning("; ".join(text)))
+    _tell_of_joining(old, new, tell)
+    for row in sorted_sets(view):
+        if leaving := sorted(new.wishes.plain.intersection(row.names) - old.wishes.plain):
+            lost = copies_in_words(view, row) if len(leaving) == len(row.names) else ""
+            users = listed(row.services) or "its service"
+            said = f"the standby of {listed(leaving)} ends: {users} will be restarted once"
+            tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
+
+
+def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
+    had = {name for one in old.wishes.sets for name in one.names}
+    joining = [one for one in new.wishes.sets if one.names - had]
+    names = {name for one in joining for name in one.names} - had - sets_by_volume(old.view).keys()
+    members = {spec.name: spec for one in joining for spec in one.members}
+    if not names:
+        return
+    tell(note(f"other nodes will keep a standby copy of {listed(sorted(names), most=MOST_NAMED)}"))
+    used = names & new.holders.keys()
+    users = [one.name for one in old.specs if most_replicas(one) and used & {*volumes_in(one, 1)}]
+    if users:
+        pause = "and stay stopped while the data is copied into the node's volume pool"
+        tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
+    for spec in members.values():
+        unnamed = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
+        if paths := [one.target for one in unnamed if not one.source]:
+            said = f"{spec.name} has an unnamed volume at {listed(paths)}"
+            tell(warning(f"{said}, which is empty after a takeover; give it a name to keep it"))
+
+
+def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
+    """After a deploy, name the data that would not survive its host at present."""
+    names = {spec.name for spec in specs}
+    rows = [row for row in sorted_sets(view) if not names.isdisjoint(row.services)]
+    bare = [row.title for row in rows if all(s.state is CopyState.COPYING for s in row.standbys)]
+    if bare:
+        said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not whole yet"
+        tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
+    covered = {name for row in rows for name in row.services}
+    lasting = (one for one in specs if not (one.mode.is_global or one.mode.is_job or one.standby))
+    alone = [one.name for one in lasting if one.name not in covered and _keeps_data(one)]
+    if alone and has_several_hosts(view):
+        who = listed(sorted(alone), most=MOST_NAMED)
+        tell(note(f"the data of {who} would not survive the loss of its host; see `{HELP}`"))
+
+
+def _keeps_data(spec: ServiceSpec) -> bool:
+    written = {one.source for one in spec.task.mounts if not one.read_only}
+    has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
+    return bool(has_data) and spec.on_lost_node is LostNode.WAIT

@@ -1,0 +1,188 @@
+"""Keep snapshots of volume sets, by hand and before each release, and return to them."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.events import Tell, ignore, info, warning
+from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch
+from meshswarm.actions.waiting.wait import WAIT_S
+from meshswarm.client import Client
+from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.errors import Conflict, Denied, NotFound, WaitTimedOut
+from meshswarm.formats.wording import listed, seconds
+from meshswarm.ids import Version
+from meshswarm.model.file import pin_key
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume_set import KeptSnapshot, VolumeSet
+from meshswarm.reports.wording import instant
+from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.handlers.volume_sets import find_kept
+from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot, RestoreSnapshot
+from meshswarm.store.view import Table, View
+
+TAKE_S = 30.0
+"""How long an owner may take for a snapshot."""
+
+
+async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot) -> str:
+    """Take a snapshot of the set, and return its name.
+
+    :raises Conflict: if the owner cannot take it now. It is then not taken later either, when the
+        data may be another.
+    """
+    owner = name_of(view, row.owner)
+    if is_lost(view, row.owner):
+        raise Conflict(f"{row.title} is on {owner}, which is down", hint="meshswarm volume ls")
+    ((name, _),) = (await client.propose(command)).effects
+
+    def step(_: View, now: VolumeSet) -> str:
+        return "" if find_kept(now, name).is_taken else now.obstacle or "its node does not answer"
+
+    try:
+        await follow(client, row, step, TAKE_S, ignore)
+    except WaitTimedOut as error:
+        await client.propose(DropSnapshot(id=row.id, name=name))
+        raise Conflict(
+            f"{owner} has not taken a snapshot within {seconds(TAKE_S)}",
+            details=[error.message],
+            hint="meshswarm doctor",
+        ) from None
+    return name
+
+
+def loss_in_words(row: VolumeSet, kept: KeptSnapshot) -> str:
+    """Return the sentence that says what a return to the snapshot gives up."""
+    return (
+        f"{row.title} returns to its state of {instant(kept.at_ms)}, without all later writes; "
+        "the present data is kept aside"
+    )
+
+
+async def restore(
+    client: Client, row: VolumeSet, name: str, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+) -> None:
+    """Stop the set's tasks, and start them with the data of a snapshot."""
+    await client.propose(RestoreSnapshot(id=row.id, name=name))
+    if wait_s is None:
+        tell(accepted(row, "restoring"))
+    else:
+        await follow_switch(client, row, "restored", wait_s, tell)
+
+
+# --- releases -----------------------------------------------------------------------------------
+
+
+def sets_of_stack(view: View, stack: str) -> list[VolumeSet]:
+    """Return the sets with which a service or job of the stack moves."""
+    rows = (row for row in sorted_sets(view) if row.names)
+    return [row for row in rows if any(one.stack == stack for one in members_of(view, row))]
+
+
+def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -> bool:
+    """Return whether the spec starts other tasks, given the newest versions of files."""
+    if (present := view.service_named(spec.name)) is None:
+        return True
+    return not is_as_asked(spec.task, present.spec.task) or any(
+        versions.get(pin_key(use.kind, use.source), use.version) != use.version
+        for use in present.spec.task.files
+    )
+
+
+def keeps_standby(row: VolumeSet, specs: Iterable[ServiceSpec]) -> bool:
+    """Return whether the set remains, with its snapshots, once its stack has these specs."""
+    own = [spec for spec in specs if spec.name in row.services]
+    return any(one.standby for one in own) or not any(volumes_in(one, 1) for one in own)
+
+
+async def before_deploy(
+    client: Client, view: View, stack: StackSpec, versions: Mapping[str, Version], tell: Tell
+) -> None:
+    """Snapshot the stack's sets if the deploy starts other tasks: any of them may migrate the data.
+
+    :raises Conflict: if a snapshot cannot be taken.
+    """
+    if not sets_of_stack(view, stack.name):
+        return
+    if not any(is_release(view, spec, versions) for spec in stack.services):
+        return
+    view = await client.read(*_TABLES)
+    for row in sets_of_stack(view, stack.name):
+        try:
+            if keeps_standby(row, [*stack.services, *(job.service for job in stack.jobs)]):
+                await _before_release(client, view, row, stack.name, "before a deploy", tell)
+        except (Conflict, Denied, NotFound) as error:
+            raise Conflict(
+                f"no service was changed, since {row.title} gets no snapshot to return to",
+                details=[error.message, *error.details],
+                hint="try again, or deploy with --no-snapshot",
+            ) from None
+
+
+async def before_update(
+    client: Client, view: View, specs: Sequence[ServiceSpec], tell: Tell
+) -> None:
+    """Snapshot the sets whose services get other tasks. A failure is only a warning, since an
+    update by hand may be the repair."""
+    changed = {one.name: one for one in specs if view.volume_sets and is_release(view, one, {})}
+    for row in sorted_sets(view):
+        if names := [name for name in row.services if name in changed]:
+            stack, label = changed[names[0]].stack or "", f"before an update of {names[0]}"
+            try:
+                await _before_release(client, await client.read(*_TABLES), row, stack, label, tell)
+            except (Conflict, Denied, NotFound) as error:
+                tell(warning(f"{row.title} gets no snapshot before this update: {error.message}"))
+
+
+_TABLES = (
+    *(Table.NODES, Table.SERVICES, Table.JOBS),
+    *(Table.STACKS, Table.STACK_REVISIONS, Table.VOLUME_SETS),
+)
+
+
+async def _before_release(
+    client: Client, view: View, row: VolumeSet, stack: str, label: str, tell: Tell
+) -> None:
+    """Take a release's snapshot. It belongs to the stack's revision only if the set's services
+    still run as that says, so that a rollback never pairs it with other code."""
+    command = KeepSnapshot(id=row.id, label=label, stack_revision=1)
+    if (revision := latest_revision(view, stack)) is not None:
+        recorded = {spec.name: spec.task for spec in revision.spec.services}
+        members = (one for one in members_of(view, row) if one.name in recorded)
+        if all(is_as_asked(recorded[one.name], one.task) for one in members):
+            command = evolve(command, stack=stack, stack_revision=revision.number)
+    tell(info(f"took the snapshot {await keep(client, view, row, command)} of {row.title}"))
+
+
+def snapshots_for(
+    view: View, stack: StackSpec, number: int
+) -> list[tuple[VolumeSet, KeptSnapshot]]:
+    """Return each set of the stack with its data from the end of this revision.
+
+    :raises Conflict: if a set has no such snapshot, or the stack has no set.
+    """
+    found = []
+    for row in sets_of_stack(view, stack.name):
+        own = {k.stack_revision: k for k in row.kept if k.stack == stack.name and k.is_taken}
+        if number not in own or not keeps_standby(row, stack.services):
+            raise Conflict(
+                f"{row.title} has no snapshot from the end of stack revision {number}",
+                details=_revisions_in_words(own),
+                hint="meshswarm volume snapshot ls",
+            )
+        found.append((row, own[number]))
+    if not found:
+        raise Conflict(
+            f"stack {stack.name} has no volume with a standby, and so no snapshots",
+            hint="leave --with-data out, or restore a backup: meshswarm help volume-backups",
+        )
+    return found
+
+
+def _revisions_in_words(numbers: Collection[int]) -> list[str]:
+    return [f"it has one for {listed([str(one) for one in sorted(numbers)])}"] if numbers else []

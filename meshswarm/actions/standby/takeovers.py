@@ -1,0 +1,196 @@
+"""Move a volume set, let its standby take over with a greater loss, and wait for its tasks."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing
+
+from attrs import frozen
+
+from meshswarm.actions.checks.standby import why_unfit
+from meshswarm.actions.events import Accepted, Tell, ignore, info
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
+from meshswarm.client import Client
+from meshswarm.control.standby.standbys import is_open
+from meshswarm.control.standby.takeovers import best_offer
+from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
+from meshswarm.formats.wording import listed, seconds, span
+from meshswarm.model.node import Node
+from meshswarm.model.volume_set import CopyState, TakeoverKind, VolumeSet, order_of
+from meshswarm.reports.wording import instant
+from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.names import meant
+from meshswarm.store.lookups.set_prospects import prospect_of
+from meshswarm.store.lookups.volume_sets import find_set, members_of, sets_by_volume
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet
+from meshswarm.store.view import View
+
+Step = Callable[[View, VolumeSet], str]
+"""Returns what a set still waits for; "" once it is done. Raises if it never will be."""
+
+
+def set_with(view: View, volume: str) -> VolumeSet:
+    """Return the set of this volume. Raises `NotFound`."""
+    sets = sets_by_volume(view)
+    if volume not in sets:
+        hint = meant(volume, sorted(sets), "meshswarm help standby")
+        raise NotFound(f"there is no volume {volume!r:.100} with a standby", hint=hint)
+    return sets[volume]
+
+
+def accepted(row: VolumeSet, effect: str) -> Accepted:
+    """Return the event that names this effect for each volume of the set."""
+    return Accepted(tuple((name, effect) for name in row.names))
+
+
+async def follow(
+    client: Client, row: VolumeSet, step: Step, wait_s: float | None, tell: Tell
+) -> View:
+    """Report each step of the set, and return the view at its end. `wait_s` None has no limit."""
+    said = ""
+    try:
+        async with asyncio.timeout(wait_s), aclosing(views(client)) as latest:
+            while True:
+                view = await anext(latest)
+                if not (now := step(view, find_set(view, row.id))):
+                    return view
+                if now != said:
+                    tell(info(f"{row.title}: {(said := now)}"))
+    except TimeoutError:
+        late = f"{row.title} is not done after {seconds(wait_s or 0)}{said and f': {said}'}"
+        raise WaitTimedOut(late, hint="the cluster continues: meshswarm volume ls") from None
+
+
+def switched(row: VolumeSet) -> Step:
+    """Return the step that ends when the set has left the epoch of `row`."""
+
+    def step(view: View, now: VolumeSet) -> str:
+        if now.epoch > row.epoch:
+            if now.last_switch and now.last_switch.kind is TakeoverKind.LOST and not row.is_lost:
+                owner = name_of(view, now.owner)
+                raise MeshswarmError(f"{owner} has taken {row.title} over from a lost node instead")
+            return ""
+        if now.takeover is not None:
+            is_stopped = now.takeover.is_stopped or now.is_lost
+            return "the standby takes over" if is_stopped else "its tasks stop"
+        if now.moves_to is None:
+            why = now.failure or ("its node is back" if row.is_lost else "it was cancelled")
+            raise MeshswarmError(f"{row.title} stays as it is on {name_of(view, row.owner)}: {why}")
+        standby, target = now.standby(now.moves_to), name_of(view, now.moves_to)
+        if standby is not None and standby.state is CopyState.WHOLE:
+            return f"{target} has a copy, and takes over as soon as no job uses the data"
+        obstacle = f" ({standby.obstacle})" if standby and standby.obstacle else ""
+        return f"{target} gets a copy while the tasks keep running{obstacle}"
+
+    return step
+
+
+async def follow_switch(
+    client: Client, row: VolumeSet, effect: str, wait_s: float | None, tell: Tell
+) -> None:
+    """Wait until the set is taken over, and its services run. Raises if that is given up."""
+    view = await follow(client, row, switched(row), wait_s, tell)
+    tell(accepted(row, effect))
+    services = (spec for spec in members_of(view, row) if spec.name in view.service_ids)
+    goal = Goal(whole=frozenset(spec.name for spec in services), any_revision=True)
+    await wait(client, goal, wait_s or WAIT_S, tell)
+
+
+async def move(
+    client: Client,
+    volume: str,
+    to: str,
+    *,
+    force: bool = False,
+    detach: bool = False,
+    wait_s: float | None = None,
+    tell: Tell = ignore,
+) -> None:
+    """Move the volume's set to a node without loss. `force` gives unnamed volumes up."""
+    view = await client.read(*TABLES)
+    row, target = set_with(view, volume), view.find_node(to)
+    if target.id == row.owner and row.moves_to is None:
+        tell(accepted(row, "unchanged"))
+        return
+    if target.id != row.moves_to:
+        _check_move(view, row, target, force=force)
+        await client.propose(MoveSet(id=row.id, node_id=target.id))
+    if detach:
+        tell(accepted(row, "moving"))
+    else:
+        await follow_switch(client, row, "moved", wait_s, tell)
+
+
+def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> None:
+    cannot = f"{row.title} cannot move to {target.name}"
+    if row.is_lost:
+        way = prospect_of(view, row)
+        raise Conflict(f"{cannot}: {name_of(view, row.owner)} is down, and {way}")
+    if target.id == row.owner:
+        hint = f"meshswarm volume move {row.names[0]} --cancel"
+        raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
+    if against := why_unfit(target, members_of(view, row)):
+        raise Conflict(f"{cannot}: {against}")
+    if not is_open(target):
+        raise Conflict(f"{cannot}, which takes no tasks now", hint="meshswarm node ls")
+    if bound_by(view, target.id, row.volumes):
+        raise Conflict(f"{cannot}, which has other data of that name", hint="meshswarm volume ls")
+    slots = bound_by(view, row.owner, row.volumes)
+    if not force and (unnamed := [one.key for one in slots if one.unnamed_of in view.services]):
+        raise Conflict(
+            f"the unnamed volumes of {listed(unnamed)} cannot move",
+            hint="with --force their data is deleted, and the tasks start with new ones",
+        )
+
+
+async def cancel_move(client: Client, row: VolumeSet, tell: Tell = ignore) -> None:
+    """Give up the move that a user has asked for. The tasks start where they were."""
+    await client.propose(MoveSet(id=row.id, node_id=None))
+    tell(accepted(row, "cancelled"))
+
+
+@frozen(kw_only=True)
+class PlannedTakeover:
+    """A takeover that waits for a user's word."""
+
+    row: VolumeSet
+    command: AcceptLoss
+    loss: str
+    """A sentence that says which node takes over, and what is lost."""
+
+
+async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
+    """Return what a takeover of the volume's set would lose. Raises `Conflict` if none can be."""
+    view = await client.read(*TABLES)
+    row = set_with(view, volume)
+    owner = name_of(view, row.owner)
+    if row.takeover is None or not row.is_lost:
+        raise Conflict(
+            f"{row.title} is on {owner}, which is not down",
+            hint=f"to move it without loss: meshswarm volume move {volume} --to NODE",
+        )
+    if (best := best_offer(view, row)) is None:
+        way = prospect_of(view, row)
+        raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
+    node_id, offer = best
+    lost = f"all writes after {instant(order_of(offer.snapshot)[2]) or 'its last snapshot'}"
+    if offer.lacks_ms is not None:
+        lost = f"up to {span(offer.lacks_ms)} of writes"
+    return PlannedTakeover(
+        row=row,
+        command=AcceptLoss(id=row.id, takeover=row.takeover.number),
+        loss=f"the copy of {row.title} on {name_of(view, node_id)} may lack {lost}; "
+        f"if {owner} returns, it keeps them aside",
+    )
+
+
+async def take_over(
+    client: Client, plan: PlannedTakeover, *, wait_s: float | None = WAIT_S, tell: Tell = ignore
+) -> None:
+    """Accept the loss. With `wait_s` None, return once the cluster has recorded that."""
+    await client.propose(plan.command)
+    if wait_s is None:
+        tell(accepted(plan.row, "taking over"))
+    else:
+        await follow_switch(client, plan.row, "taken over", wait_s, tell)

@@ -1,0 +1,42 @@
+"""Find the volume sets that a wait must include, because their tasks are yet to stop. Pure."""
+
+from collections.abc import Collection, Iterator
+
+from meshswarm.control.standby.wanted import volumes_in, wishes_in
+from meshswarm.ids import NodeId
+from meshswarm.model.service import Service
+from meshswarm.model.volume_set import VolumeSet
+from meshswarm.store.lookups.set_prospects import prospect_of
+from meshswarm.store.lookups.volume_sets import set_of, sets_by_volume, sorted_sets
+from meshswarm.store.view import View
+
+
+def work_on_sets(view: View, service: Service) -> str:
+    """Return what is still to be done with the volumes of the service's live tasks; "" if nothing.
+
+    Until a set's row says so, the tasks look as if they would keep running.
+    """
+    if not view.volume_sets and service.spec.standby is None:
+        return ""
+    wishes, sets = wishes_in(view), sets_by_volume(view)
+    wanted = {name for one in wishes.sets for name in one.names}
+    for task in (one for one in view.tasks_of(service.id) if one.is_live and one.node_id):
+        row, node = set_of(view, task), view.nodes.get(task.node_id or NodeId(""))
+        if row is not None and row.takeover is not None and not row.is_lost:
+            return f"the takeover of {row.title} is under way"
+        own = set(volumes_in(service.spec, task.slot))
+        is_able = node is not None and node.description.keeps_sets
+        changing = (own & wanted) - sets.keys() if is_able else set()
+        if row is not None:
+            changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))
+        if changing:
+            obstacle = f": {row.obstacle}" if row and row.obstacle else ""
+            return f"its node moves {min(changing)} into or out of its volume pool{obstacle}"
+    return ""
+
+
+def sets_to_leave(view: View, nodes: Collection[NodeId]) -> Iterator[tuple[VolumeSet, str]]:
+    """Yield the sets that leave these nodes without a user's help, each with its prospect."""
+    for row in sorted_sets(view):
+        if row.names and row.owner in nodes and not (way := prospect_of(view, row)).command:
+            yield row, way.text

@@ -1,0 +1,125 @@
+"""`meshswarm volume aside`: list, save and remove the data that nodes have kept aside."""
+
+import asyncio
+from contextlib import aclosing
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.standby.copies import asides, read_aside, remove_aside
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.listing import Filters, show_list
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.question import confirm
+from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
+from meshswarm.cli.volume_backups.saving import progress
+from meshswarm.cli.volumes.standby import Yes
+from meshswarm.client import Client
+from meshswarm.errors import Invalid, NotFound
+from meshswarm.formats.wording import listed
+from meshswarm.model.node import Node
+from meshswarm.model.standby_messages import Aside
+from meshswarm.store.view import Table, View
+
+app = typer.Typer(no_args_is_help=True, help="Save or delete data that a takeover has replaced.")
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="As `volume aside ls` shows it.")]
+
+
+@app.command("ls")
+def ls(ctx: typer.Context, filters: Filters = None, output: Output = None) -> None:
+    """List the data that nodes keep aside, the newest first.
+
+    Example: `meshswarm volume aside ls`
+    """
+
+    async def make(client: Client, view: View) -> Listing:
+        columns = (
+            Column("NAME", "name", is_kept=True),
+            Column("VOLUMES", "volumes", is_kept=True),
+            Column("NODE", "node", is_kept=True),
+            Column("SINCE", "since"),
+        )
+        return Listing(columns=columns, rows=[aside_row(*one) for one in await _all(client, view)])
+
+    show_list(options_of(ctx, output), (Table.NODES,), make, filters=filters)
+
+
+def aside_row(node: Node, aside: Aside) -> Row:
+    """Return data that is kept aside, for programs."""
+    return {
+        "name": aside.id,
+        "volumes": list(aside.volumes),
+        "node": node.name,
+        "since": instant(aside.at_ms),
+    }
+
+
+@app.command("save")
+def save(
+    ctx: typer.Context,
+    name: Name,
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="The archive to write; - for standard output.")
+    ],
+    volume: Annotated[
+        str | None,
+        typer.Option("--volume", metavar="VOLUME", help="The volume to save, if it has several."),
+    ] = None,
+    force: Annotated[bool, typer.Option("--force", help="Replace FILE if it exists.")] = False,
+    output: Output = None,
+) -> None:
+    """Write a volume that is kept aside to a tar archive.
+
+    Example: `meshswarm volume aside save NAME shop_data.tar`
+    """
+
+    async def work(client: Client) -> str:
+        node, aside = await _find(client, name)
+        if volume is None and len(aside.volumes) != 1:
+            raise Invalid(f"{name} has {listed(aside.volumes)}", hint="choose with --volume")
+        chosen, total = volume or aside.volumes[0], 0
+        with written(file) as target, progress("received") as report:
+            async with aclosing(read_aside(client, node, aside, chosen)) as pieces:
+                async for piece in pieces:
+                    total += await asyncio.to_thread(target.write, piece)
+                    report(total)
+        return chosen
+
+    options = options_of(ctx, output)
+    check_target(file, force=force)
+    saved = ask(options, work)
+    if file != STDOUT:
+        show(options, effects([(saved, "saved")]))
+
+
+@app.command("rm")
+def remove(ctx: typer.Context, name: Name, yes: Yes = False, output: Output = None) -> None:
+    """Delete data that is kept aside.
+
+    Example: `meshswarm volume aside rm NAME`
+    """
+    options = options_of(ctx, output)
+    node, aside = ask(options, lambda client: _find(client, name))
+    danger = f"no other node has the last writes to {listed(aside.volumes)} that {node.name} keeps"
+    confirm(danger, "Delete them?", yes=yes)
+    ask(options, lambda client: remove_aside(client, node, aside))
+    show(options, effects([(name, "removed")]))
+
+
+async def _all(client: Client, view: View) -> list[tuple[Node, Aside]]:
+    found, silent = await asides(client, view)
+    for name, why in sorted(silent.items()):
+        say(f"warning: no answer from {name}: {why}")
+    return found
+
+
+async def _find(client: Client, name: str) -> tuple[Node, Aside]:
+    for node, aside in await _all(client, await client.read(Table.NODES)):
+        if aside.id == name:
+            return node, aside
+    raise NotFound(f"no node keeps {name!r:.100} aside", hint="meshswarm volume aside ls")

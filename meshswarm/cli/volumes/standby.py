@@ -1,0 +1,164 @@
+"""`meshswarm volume takeover` and `volume snapshot`: commands for volumes with a standby."""
+
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.standby import snapshots, takeovers
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.progress import act
+from meshswarm.cli.terminal.question import confirm
+from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.cli.volume_transfers.commands import Volume
+from meshswarm.client import Client
+from meshswarm.model.volume_set import KeptSnapshot
+from meshswarm.store.handlers.volume_sets import find_kept
+from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot
+from meshswarm.store.view import Table, View
+
+TABLES = (Table.NODES, Table.VOLUME_SETS)
+
+snapshot_app = typer.Typer(
+    no_args_is_help=True, help="Keep and restore earlier states of volumes with a standby."
+)
+
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Give up the data without asking.")]
+Snapshot = Annotated[
+    str, typer.Argument(metavar="SNAPSHOT", help="The name, as `volume snapshot ls` shows it.")
+]
+
+
+def takeover(
+    ctx: typer.Context,
+    volume: Volume,
+    yes: Yes = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Let a standby take over although its copy is old.
+
+    A standby takes over from a lost node by itself, unless its copy may lack more writes than
+    `max_loss` allows. This command says how much is lost, and asks.
+
+    Example: `meshswarm volume takeover shop_data`
+    """
+    options = options_of(ctx, output)
+    plan = ask(options, partial(takeovers.plan_takeover, volume=volume))
+    confirm(plan.loss, "Take over?", yes=yes)
+    action = partial(takeovers.take_over, plan=plan, wait_s=None if detach else timeout)
+    act(options, action, "meshswarm volume ls")
+
+
+@snapshot_app.command("create")
+def create(
+    ctx: typer.Context,
+    volume: Volume,
+    message: Annotated[
+        str,
+        typer.Option(
+            "--message", "-m", metavar="TEXT", help="Say what it is for.", show_default=False
+        ),
+    ] = "",
+    output: Output = None,
+) -> None:
+    """Take a snapshot while the tasks keep running.
+
+    It also contains the volumes that move with this one.
+
+    Example: `meshswarm volume snapshot create shop_data -m "before the import"`
+    """
+
+    async def work(client: Client) -> str:
+        view = await client.read(*TABLES)
+        row = takeovers.set_with(view, volume)
+        return await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
+
+    options = options_of(ctx, output)
+    show(options, effects([(ask(options, work), "created")]))
+
+
+@snapshot_app.command("ls")
+def ls(
+    ctx: typer.Context,
+    volume: Annotated[
+        str | None, typer.Argument(metavar="[VOLUME]", help="List only those of this volume.")
+    ] = None,
+    filters: Filters = None,
+    watch: Watch = False,
+    output: Output = None,
+) -> None:
+    """List the snapshots, the oldest first.
+
+    Example: `meshswarm volume snapshot ls shop_data`
+    """
+
+    async def make(_: Client, view: View) -> Listing:
+        rows = sorted_sets(view) if volume is None else [takeovers.set_with(view, volume)]
+        kept = sorted((one for row in rows for one in row.kept), key=lambda one: one.at_ms)
+        columns = (
+            Column("NAME", "name", is_kept=True),
+            Column("VOLUMES", "volumes", is_kept=True),
+            Column("CREATED", lambda row: row["created_at"] if row["taken"] else "not yet"),
+            Column("STACK REVISION", "stack_revision"),
+            Column("MESSAGE", "message", is_note=True),
+        )
+        return Listing(columns=columns, rows=[snapshot_row(one) for one in kept])
+
+    show_list(options_of(ctx, output), TABLES, make, filters=filters, watch=watch)
+
+
+def snapshot_row(kept: KeptSnapshot) -> Row:
+    """Return a snapshot for programs."""
+    return {
+        "name": kept.name,
+        "volumes": list(kept.names),
+        "created_at": instant(kept.at_ms),
+        "taken": kept.is_taken,
+        "stack": kept.stack or None,
+        "stack_revision": kept.stack_revision if kept.stack else None,
+        "message": kept.label,
+    }
+
+
+@snapshot_app.command("restore")
+def restore(
+    ctx: typer.Context,
+    volume: Volume,
+    snapshot: Snapshot,
+    yes: Yes = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Return to a snapshot, and restart the tasks with it.
+
+    The volumes that move with this one return too. The present data is kept aside.
+
+    Example: `meshswarm volume snapshot restore shop_data kept-412-1767225600000`
+    """
+    options = options_of(ctx, output)
+    row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
+    confirm(snapshots.loss_in_words(row, find_kept(row, snapshot)), "Restore?", yes=yes)
+    action = partial(snapshots.restore, row=row, name=snapshot, wait_s=None if detach else timeout)
+    act(options, action, "meshswarm volume ls")
+
+
+@snapshot_app.command("rm")
+def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Output = None) -> None:
+    """Delete a snapshot on all nodes.
+
+    Example: `meshswarm volume snapshot rm shop_data kept-412-1767225600000`
+    """
+
+    async def work(client: Client) -> tuple[tuple[str, str], ...]:
+        row = takeovers.set_with(await client.read(*TABLES), volume)
+        return (await client.propose(DropSnapshot(id=row.id, name=snapshot))).effects
+
+    options = options_of(ctx, output)
+    show(options, effects(ask(options, work)))

@@ -1,0 +1,92 @@
+"""Say how a volume set gets off its owner, and which sets keep a node in the cluster."""
+
+from collections.abc import Iterator
+
+from attrs import frozen
+
+from meshswarm.formats.wording import count, listed
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+
+@frozen
+class Prospect:
+    """A sentence about a set, and the command that helps; none if the cluster goes on by itself."""
+
+    text: str
+    command: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.text}: {self.command}" if self.command else self.text
+
+
+def prospect_of(view: View, row: VolumeSet) -> Prospect:
+    """Return how the set gets another owner, if its present one is down or has to be emptied."""
+    whole, volume = _whole_copies(view, row), min(row.volumes)
+    if _is_down(view, row.owner):
+        offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
+        if not whole:
+            return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
+        if all(_is_down(view, one) for one in whole):
+            return Prospect(f"it waits for the copy on {_names(view, whole)}, which is down too")
+        if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
+            text = "the copy may lack more writes than `max_loss` allows; to accept that"
+            return Prospect(text, f"meshswarm volume takeover {volume}")
+        return Prospect(f"the standby on {_names(view, whole)} takes over")
+    nodes = [view.nodes[one.node_id] for one in row.standbys if not _is_down(view, one.node_id)]
+    active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
+    if not nodes:
+        return Prospect("no node that is up keeps a copy; see", "meshswarm help standby")
+    if not active:
+        return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
+    if row.failure:
+        again = f"meshswarm volume move {volume} --to {name_of(view, active[0])}"
+        return Prospect(f"the last move failed ({row.failure}); to try again", again)
+    is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
+    when = "" if is_close else " once its copy is whole"
+    return Prospect(f"the standby on {_names(view, active)} takes over{when}")
+
+
+def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:
+    """Yield a sentence for each set that would lose its data if the node left the cluster now."""
+    name = name_of(view, node_id)
+    for row in (row for row in sorted_sets(view) if row.names):
+        if row.owner == node_id:
+            way = prospect_of(view, row)
+            yield Prospect(f"{name} has {row.title}, and {way.text}", way.command)
+        elif _is_down(view, row.owner) and _whole_copies(view, row) == [node_id]:
+            text = f"{name} has the last copy of {row.title}, since {name_of(view, row.owner)} is"
+            if _is_down(view, node_id):
+                yield Prospect(f"{text} down; to give it up", f"{_forget(view, row)} --force")
+            else:
+                way = prospect_of(view, row)
+                yield Prospect(f"{text} down, and {way.text}", way.command)
+
+
+def copies_in_words(view: View, row: VolumeSet) -> str:
+    """Return what is deleted when a set ends, as a part of a sentence; "" if nothing is."""
+    copies = _names(view, [one.node_id for one in row.standbys], " and ")
+    parts = copies and f"the copy on {copies}", row.kept and count(len(row.kept), "snapshot")
+    return " and ".join(str(part) for part in parts if part)
+
+
+def _whole_copies(view: View, row: VolumeSet) -> list[NodeId]:
+    whole = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
+    return [one for one in whole if one in view.nodes]
+
+
+def _forget(view: View, row: VolumeSet) -> str:
+    volumes = " ".join(sorted(row.volumes))
+    return f"meshswarm volume forget {volumes} --node {name_of(view, row.owner)}"
+
+
+def _is_down(view: View, node_id: NodeId) -> bool:
+    return node_id not in view.nodes or view.nodes[node_id].state is NodeState.DOWN
+
+
+def _names(view: View, node_ids: list[NodeId], last: str = " or ") -> str:
+    return listed(sorted(name_of(view, one) for one in node_ids), last)

@@ -1,0 +1,176 @@
+"""A cluster in memory with the real controllers, whose agents keep volume sets at once."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+from attrs import evolve
+
+from meshswarm.cli.main import main
+from meshswarm.control.decide import decide
+from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
+from meshswarm.errors import Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import Index
+from meshswarm.mesh.requests import Chunk, Reply
+from meshswarm.model import standby_messages as messages
+from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
+from meshswarm.model.node import NodeRole
+from meshswarm.model.registry import PrefetchReport
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import DesiredState, TaskState, TaskStatus
+from meshswarm.model.volume_set import CopyState, PoolFacts, snapshot_name
+from meshswarm.store.apply import apply_command
+from meshswarm.store.commands import Batch, ReportTasks, TaskReport
+from meshswarm.store.lookups.volume_sets import set_of
+from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby
+from meshswarm.store.view import Table, View
+from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
+
+STANDBY = "x-meshswarm: {volumes: {standby: true}}"
+PLAIN = "image: 'db:1', volumes: ['data:/data']"
+DB = f"{PLAIN}, {STANDBY}"
+
+
+class Cluster(FakeClient):
+    """The workers n1, n2 and n3. The first task runs on n1, and n2 is its standby."""
+
+    def __init__(self, folder, capsys):
+        super().__init__(evolve(cluster_of("n1", "n2", "n3"), clock_ms=SINCE_MS))
+        self.folder, self.capsys, self.links, self.on_change = folder, capsys, [self], self._second
+        self.down, self.hanging, self.asides = set(), set(), {}
+        self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
+        self.started = []
+        """The service, the image and the epoch of the first set for each task that has started."""
+        self.out = self.err = ""
+        for name in ("n1", "n2", "n3"):
+            self.describe(name, runtimes=tuple(RuntimeKind), volume_pool=PoolFacts())
+
+    def describe(self, name, **facts):
+        node = self.view.find_node(name)
+        description = evolve(node.description, **facts)
+        node = evolve(node, role=NodeRole.WORKER, description=description)
+        self.view = evolve(self.view, nodes=self.view.nodes.set(node.id, node))
+
+    def run(self, line):
+        code = main(line.split(), connect=self.connect)
+        self.out, self.err = self.capsys.readouterr()
+        self.err = " ".join(self.err.split())
+        return code
+
+    def rows(self, line):
+        assert 0 == self.run(f"{line} -o json"), self.err
+        return json.loads(self.out)
+
+    def deploy(self, command="deploy", volumes="data: {}, more: {}", **services):
+        lines = [f"  {name}: {{{body}}}" for name, body in services.items()]
+        file = self.folder / "compose.yml"
+        file.write_text("\n".join(["services:", *lines, f"volumes: {{{volumes}}}"]))
+        return self.run(f"{command} -f {file} -p t --resolve-image never")
+
+    def settle(self, seconds=8):
+        for _ in range(seconds):
+            self.view = self._second(self.view)
+
+    @property
+    def set(self):
+        (row,) = self.view.volume_sets.values()
+        return row
+
+    @property
+    def owner(self):
+        return self.view.nodes[self.set.owner].name
+
+    # --- the client ---------------------------------------------------------------------------
+
+    async def read(self, *tables):
+        is_asked = not tables or Table.VOLUME_SETS in tables
+        return self.view if is_asked else evolve(self.view, volume_sets=View().volume_sets)
+
+    @asynccontextmanager
+    async def stream(self, lane, method, body):
+        yield _chunks(Chunk(codec.unstructure(PrefetchReport(is_done=True))))
+
+    async def reach(self, node_id):
+        if node_id[2:] in self.hanging:
+            await asyncio.Event().wait()
+        if node_id[2:] in self.down:
+            raise Unavailable("no session")
+        return _Agent(self, node_id[2:])
+
+    # --- the controllers and agents -------------------------------------------------------------
+
+    def _second(self, view):
+        self.view = evolve(view, clock_ms=view.clock_ms + 1_000)
+        silent_ms = {node.id: 60_000 * (node.name in self.down) for node in view.nodes.values()}
+        liveness = Liveness(silent_ms=silent_ms, observing_ms=60_000)
+        decision = decide(self.view, None, liveness, LivenessPolicy(), self.view.clock_ms)
+        self.apply(Batch(commands=decision.commands))
+        for task in list(self.view.tasks.values()):
+            if task.node_id and not silent_ms[task.node_id] and not task.status.state.is_terminal:
+                self._supervise(task)
+        for row in list(self.view.volume_sets.values()):
+            for report in self._reports(row):
+                if not silent_ms[report.node_id]:
+                    self.apply(report)
+        return self.view
+
+    def apply(self, command):
+        self.view = apply_command(evolve(self.view, index=Index(self.view.index + 1)), command).view
+
+    def _supervise(self, task):
+        row, spec = set_of(self.view, task), self.view.spec_of(task).task
+        state = TaskState.RUNNING
+        if task.desired > DesiredState.RUNNING:
+            state = TaskState.SHUTDOWN
+        elif task.status.state is TaskState.RUNNING:
+            if spec.command != ("finish",) or self.view.clock_ms < task.status.since_ms + 8_000:
+                return
+            state = TaskState.COMPLETE
+        elif task.desired is not DesiredState.RUNNING or (row and (row.takeover or row.changes)):
+            state = TaskState.READY
+        else:
+            epoch = next((one.epoch for one in self.view.volume_sets.values()), 0)
+            self.started.append((task.service_name, spec.image, epoch))
+        now_ms = self.view.clock_ms
+        began_ms = task.status.started_at_ms or (now_ms if state > TaskState.READY else None)
+        status = TaskStatus(state=state, since_ms=now_ms, started_at_ms=began_ms)
+        report = TaskReport(task_id=task.id, status=status)
+        self.apply(ReportTasks(node_id=task.node_id, reports=(report,)))
+
+    def _reports(self, row):
+        number = row.takeover.number if row.takeover else 0
+        newest = snapshot_name(row.revision, 1, SINCE_MS)
+        facts = {"id": row.id, "revision": row.revision, "takeover": number, "snapshot": newest}
+        kept = tuple(one.name for one in row.kept if one.is_taken or self.takes_snapshots)
+        yield ReportOwner(node_id=row.owner, kept=kept, **facts)
+        copy = {"state": self.copy_state, "age_ms": self.age_ms, "silent_ms": 60_000}
+        if self.copy_state is CopyState.COPYING:
+            facts["snapshot"] = ""
+        yield from (ReportStandby(node_id=one.node_id, **facts, **copy) for one in row.standbys)
+        yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
+
+
+class _Agent:
+    def __init__(self, cluster, name):
+        self.cluster, self.name = cluster, name
+
+    async def call(self, method, body, *, timeout_s):
+        if method == messages.STATUS:
+            status = codec.unstructure(messages.CopyStatus(lag_ms=1_500))
+            return Reply(dict.fromkeys(self.cluster.view.volume_sets, status))
+        if method == messages.REMOVE_ASIDE:
+            del self.cluster.asides[self.name]
+        else:
+            assert method in (messages.ASIDES, REMOVE_METHOD)
+        own = self.cluster.asides.get(self.name)
+        return Reply([codec.unstructure(own[0])] if own else [])
+
+    @asynccontextmanager
+    async def stream(self, method, body):
+        yield _chunks(*(() if method == LIST_METHOD else self.cluster.asides[self.name][1]))
+
+
+async def _chunks(*chunks):
+    for chunk in chunks:
+        yield chunk

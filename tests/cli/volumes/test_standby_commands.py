@@ -1,0 +1,166 @@
+"""The commands for volumes with a standby, and what such volumes mean for their nodes."""
+
+import io
+
+import pytest
+
+from meshswarm.actions.standby import copies
+from meshswarm.control.nodes.kept_tasks import why_node_stays
+from meshswarm.features.pools.decide import kept_nodes
+from meshswarm.mesh.requests import Chunk
+from meshswarm.model.standby_messages import Aside
+from meshswarm.model.volume_set import CopyState, PoolFacts, TakeoverKind
+from meshswarm.store.topics.volume_sets import CancelTakeover
+
+CONFLICT = 6
+
+
+def lose_owner_beyond_max_loss(cluster):
+    cluster.age_ms, cluster.down = 600_000, {"n1"}
+    cluster.settle()
+    assert "n1" == cluster.owner
+
+
+def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
+    assert 0 == guarded.run("volume ls")
+    assert "n2 whole, lag 1.5 s" in guarded.out
+    monkeypatch.setattr(copies, "ANSWER_S", 0)
+    monkeypatch.setattr("meshswarm.cli.disks.survey.ANSWER_S", 0)
+    guarded.hanging = {"n2"}
+    ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
+    assert ("n2", "whole", None) == (copy["node"], copy["state"], copy["lag_ms"])
+
+
+@pytest.mark.parametrize("target", ["n2", "n3"])
+def test_a_set_moves_to_its_standby_or_to_another_node(guarded, target):
+    effects = guarded.rows(f"volume move t_data --to {target}")
+    assert [{"name": "t_data", "effect": "moved"}] == effects
+    assert target == guarded.owner
+    assert [f"id{target}"] == [one.node_id for one in guarded.view.tasks.values() if one.is_live]
+    assert "unchanged" == guarded.rows(f"volume move t_data --to {target}")[0]["effect"]
+
+
+def test_a_move_can_be_refused_cancelled_or_fail(guarded):
+    guarded.describe("n3", volume_pool=PoolFacts(obstacle="install btrfs-progs"))
+    assert CONFLICT == guarded.run("volume move t_data --to n3")
+    assert "install btrfs-progs" in guarded.err
+    assert "moving" == guarded.rows("volume move t_data --to n2 --detach")[0]["effect"]
+    assert "cancelled" == guarded.rows("volume move t_data --cancel")[0]["effect"]
+    guarded.settle()
+    assert "n1" == guarded.owner
+    guarded.down = {"n2"}
+    assert 1 == guarded.run("volume move t_data --to n2")
+    assert "t_data stays as it is on n1: n2 went down" in guarded.err
+
+
+def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
+    assert CONFLICT == guarded.run("volume takeover t_data --yes")
+    assert "volume move t_data --to NODE" in guarded.err
+    lose_owner_beyond_max_loss(guarded)
+    assert 0 != guarded.run("volume takeover t_data")
+    assert "the copy of t_data on n2 may lack up to 9 min" in guarded.err
+    for answer, code, owner in (("n\n", 1, "n1"), ("y\n", 0, "n2")):
+        terminal = io.StringIO(answer)
+        terminal.isatty = lambda: True
+        monkeypatch.setattr("sys.stdin", terminal)
+        assert (code, owner) == (guarded.run("volume takeover t_data"), guarded.owner)
+
+
+def test_snapshots_are_created_restored_and_removed(guarded):
+    (created,) = guarded.rows("volume snapshot create t_data -m import")
+    (row,) = guarded.rows("volume snapshot ls t_data")
+    name = created["name"]
+    assert (name, "import", True) == (row["name"], row["message"], row["taken"])
+    assert 0 != guarded.run(f"volume snapshot restore t_data {name}")
+    assert 1 == guarded.set.epoch
+    assert "restored" == guarded.rows(f"volume snapshot restore t_data {name} -y")[0]["effect"]
+    assert (TakeoverKind.RESTORE, name) == (guarded.set.last_switch.kind, guarded.set.base)
+    assert ("t_db", "db:1", 2) == guarded.started[-1]
+    assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
+    assert [] == guarded.rows("volume snapshot ls")
+    assert 5 == guarded.run("volume snapshot create t_other")
+
+
+def test_a_restore_that_is_given_up_is_an_error(guarded):
+    name = guarded.rows("volume snapshot create t_data")[0]["name"]
+
+    def give_up(_):
+        guarded.apply(CancelTakeover(id=guarded.set.id, takeover=1, message="it stalled"))
+        return guarded.view
+
+    guarded.on_change = give_up
+    assert 1 == guarded.run(f"volume snapshot restore t_data {name} --yes")
+    assert "it stalled" in guarded.err
+
+
+def test_data_that_is_kept_aside_is_saved_only_as_a_whole_and_removed(cluster):
+    aside = Aside(id="s.1.5", set_id="s", epoch=1, volumes=("t_data",), at_ms=5)
+    pieces = [Chunk(None, (b"ta",)), Chunk(None, (b"r",))]
+    cluster.asides, cluster.down = {"n2": (aside, pieces)}, {"n3"}
+    assert [("s.1.5", "n2")] == [(r["name"], r["node"]) for r in cluster.rows("volume aside ls")]
+    assert "no answer from n3" in cluster.err
+    file = cluster.folder / "data.tar"
+    assert 0 != cluster.run(f"volume aside save s.1.5 {file}")
+    assert not file.exists()
+    pieces.append(Chunk(3))
+    assert 0 == cluster.run(f"volume aside save s.1.5 {file}")
+    assert b"tar" == file.read_bytes()
+    assert 0 != cluster.run("volume aside rm s.1.5")
+    assert 0 == cluster.run("volume aside rm s.1.5 --yes")
+    assert 5 == cluster.run("volume aside rm s.1.5 --yes")
+
+
+def test_rm_says_that_the_copies_go_too(guarded):
+    assert 0 == guarded.run("stack rm t")
+    guarded.settle()
+    assert 0 == guarded.run("volume rm t_data"), guarded.err
+    assert "this deletes the copy on n2" in guarded.err
+    guarded.settle()
+    assert not guarded.view.volume_sets
+
+
+def test_forget_gives_a_whole_copy_up_only_with_force(guarded):
+    lose_owner_beyond_max_loss(guarded)
+    assert CONFLICT == guarded.run("volume forget t_data --node n1")
+    assert 0 == guarded.run("volume forget t_data --node n1 --force")
+    assert "this deletes the copy on n2" in guarded.err
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_drain_waits_for_the_set_even_without_its_stack(guarded, is_removed):
+    assert not is_removed or 0 == guarded.run("stack rm t")
+    assert 0 == guarded.run("node drain n1"), guarded.err
+    assert "n2" == guarded.owner
+    assert "volume move" not in guarded.err
+
+
+def test_a_drain_ends_if_no_standby_can_take_over(guarded):
+    assert 0 == guarded.run("node pause n2")
+    assert 1 == guarded.run("node drain n1")
+    assert "meshswarm node activate n2" in guarded.err
+
+
+def test_a_node_with_a_set_or_its_last_copy_is_not_removed(guarded):
+    assert 0 == guarded.run("stack rm t")
+    assert "standby copy" in kept_nodes.why_node_stays(guarded.view, "idn2")
+    lose_owner_beyond_max_loss(guarded)
+    assert CONFLICT == guarded.run("node rm n1")
+    assert "meshswarm volume takeover t_data" in guarded.err
+    assert "n2 has the last copy of t_data" in why_node_stays(guarded.view, "idn2")[0]
+    guarded.down.add("n2")
+    guarded.settle()
+    assert CONFLICT == guarded.run("node rm n2")
+    assert "meshswarm volume forget t_data --node n1 --force" in guarded.err
+    assert 0 == guarded.run("volume forget t_data --node n1 --force")
+    assert 0 == guarded.run("node rm n1 n2 --no-wait"), guarded.err
+
+
+def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
+    lose_owner_beyond_max_loss(guarded)
+    guarded.run("why t_db")
+    assert "volume takeover t_data" in guarded.out
+    assert "volume forget" not in guarded.out
+    guarded.copy_state = CopyState.COPYING
+    guarded.settle()
+    guarded.run("why t_db")
+    assert "volume forget t_data --node n1" in guarded.out

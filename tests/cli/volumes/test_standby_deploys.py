@@ -1,0 +1,229 @@
+"""What a deploy refuses and says about standbys, and the snapshots of releases."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.checks import standby as checks
+from meshswarm.actions.standby import snapshots
+from meshswarm.errors import Denied
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_set import CopyState, PoolFacts, StandbyPolicy
+from meshswarm.store.command_access import check_command
+from meshswarm.store.commands import PutStack
+from meshswarm.store.topics.stack_revisions import RollBackStack
+from meshswarm.store.topics.volume_sets import KeepSnapshot
+from tests.cli.volumes.standby_cluster import DB, PLAIN, STANDBY
+
+CONFLICT = 6
+NEW_DB = DB.replace("db:1", "db:2")
+BESIDE = "image: web, volumes: ['data:/data', '/srv/web:/web']"
+
+
+def with_keys(keys, more=""):
+    return f"{PLAIN}, x-meshswarm: {{volumes: {{{keys}}}{more}}}"
+
+
+@pytest.mark.parametrize(
+    ("services", "said"),
+    [
+        ({"db": f"image: db, volumes: [/data], {STANDBY}"}, "has no named volume"),
+        ({"db": f"{DB}, network_mode: host"}, "t_db uses the host's network"),
+        ({"db": f"{DB}, deploy: {{mode: global}}"}, "t_db is global"),
+        ({"db": f"{DB}, deploy: {{replicas: 2}}"}, "several replicas on t_data"),
+        (
+            {"db": with_keys("standby: true", ", autoscale: {max: 3, target: {cpu: 50%}}")},
+            "several replicas on t_data",
+        ),
+        ({"db": with_keys("standby: true, on_lost_node: empty")}, "remove `on_lost_node`"),
+        ({"db": with_keys("standby: true", ", stop_after: 30s")}, "remove `stop_after`"),
+        ({"db": with_keys("standby: 3")}, "need 4 nodes, and 3 nodes can run it"),
+        (
+            {"db": "command: [db], x-meshswarm: {runtime: process, volumes: {standby: true}}"},
+            "t_db is a plain process",
+        ),
+        (
+            {"db": DB, "web": BESIDE},
+            "t_web, which moves with t_db, keeps data in the path /srv/web",
+        ),
+        ({"db": DB.replace("'data:/data'", "'data:/data', 'more:/m'")}, "keeps data in t_more"),
+        ({"db": DB, "all": f"{PLAIN}, deploy: {{mode: global}}"}, "t_all is global and mounts"),
+        (
+            {"db": f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"},
+            "n2 lacks node.hostname==n1, so it cannot run t_db",
+        ),
+    ],
+)
+def test_a_standby_that_could_not_take_over_is_refused(cluster, services, said):
+    volumes = "data: {}, more: {driver_opts: {type: none, o: bind, device: /srv/more}}"
+    assert CONFLICT == cluster.deploy(volumes=volumes, **services), cluster.err
+    assert said in cluster.err
+    assert not cluster.view.services
+
+
+def test_replicas_with_their_own_volumes_get_their_own_sets(cluster):
+    volumes = "data: {name: 'data-{{.Task.Slot}}'}"
+    assert 0 == cluster.deploy(volumes=volumes, db=f"{DB}, deploy: {{replicas: 2}}"), cluster.err
+    assert {("data-1",), ("data-2",)} == {one.names for one in cluster.view.volume_sets.values()}
+
+
+def test_the_limits_are_refused(cluster, monkeypatch):
+    monkeypatch.setattr(checks, "MAX_SETS", 1)
+    assert CONFLICT == cluster.deploy(db=DB, two=DB.replace("data:", "more:"))
+    assert "more than 1 sets" in cluster.err
+    monkeypatch.setattr(checks, "MAX_VOLUMES", 1)
+    assert CONFLICT == cluster.deploy(db=DB.replace("'data:/data'", "'data:/data', 'more:/m'"))
+    assert "more than 1 volumes" in cluster.err
+
+
+def test_data_must_be_on_one_node_that_has_a_pool(cluster):
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert "the data of t_db would not survive the loss of its host" in cluster.err
+    cluster.describe("n1", volume_pool=PoolFacts(obstacle="install btrfs-progs"))
+    assert CONFLICT == cluster.deploy(db=DB)
+    assert "t_data on n1 cannot get a standby there" in cluster.err
+    assert "install btrfs-progs" in cluster.err
+    old = HeldVolumes(service="t_old", slot="1", node_id="idn3", names=("t_data",))
+    cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(old.key, old))
+    assert CONFLICT == cluster.deploy(db=DB)
+    assert "t_data on n1 and t_data on n3" in cluster.err
+
+
+def test_two_sets_do_not_merge(cluster):
+    two = DB.replace("data:", "more:")
+    assert 0 == cluster.deploy(db=DB, two=two)
+    both = "image: web, volumes: ['data:/a', 'more:/b']"
+    assert CONFLICT == cluster.deploy(db=DB, two=two, web=both)
+    assert "which have their own standbys" in cluster.err
+
+
+def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guarded):
+    assert CONFLICT == guarded.run("service scale t_db=2")
+    assert "several replicas on t_data" in guarded.err
+    guarded.down = {"n2"}
+    guarded.settle()
+    assert 0 == guarded.deploy(db=NEW_DB), guarded.err
+    assert "warning" not in guarded.err
+    for name in ("n2", "n3"):
+        guarded.describe(name, volume_pool=PoolFacts(obstacle="its disk is gone"))
+    assert 0 == guarded.deploy(db=DB), guarded.err
+    assert "warning: t_db and its standby need 2 nodes" in guarded.err
+
+
+def test_a_plan_announces_the_restarts_and_a_deploy_waits_for_them(cluster):
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert 0 == cluster.deploy("plan", db=DB), cluster.err
+    assert "standby.copies none -> 1" in cluster.out
+    assert "t_db will be restarted once" in cluster.err
+    cluster.copy_state = CopyState.COPYING
+    assert 0 == cluster.deploy(db=DB)
+    assert 2 == len(cluster.started)
+    assert "the standby copy of t_data is not whole yet" in cluster.err
+    assert "would not survive" not in cluster.err
+
+    assert 0 == cluster.run("volume snapshot create t_data")
+    assert 0 == cluster.deploy("plan", db=PLAIN)
+    assert "t_db will be restarted once" in cluster.err
+    assert "this deletes the copy on n2 and 1 snapshot" in cluster.err
+    assert 0 == cluster.deploy(db=PLAIN)
+    assert 3 == len(cluster.started)
+
+
+def test_unnamed_volumes_get_a_warning(cluster):
+    assert 0 == cluster.deploy("plan", db=DB.replace("'data:/data'", "'data:/data', /cache"))
+    assert "warning: t_db has an unnamed volume at /cache" in cluster.err
+
+
+def test_the_keys_survive_config_updates_and_rollbacks(cluster):
+    assert 0 == cluster.deploy(db=with_keys("standby: 2, max_loss: 10s"))
+    assert 0 == cluster.run(f"compose config -f {cluster.folder}/compose.yml")
+    assert {"standby: 2", "max_loss: 10s"} <= {line.strip() for line in cluster.out.splitlines()}
+    for line in ("service update t_db --env-add A=1", "service rollback t_db"):
+        assert 0 == cluster.run(line), cluster.err
+        assert (
+            StandbyPolicy(copies=2, max_loss_s=10) == cluster.view.find_service("t_db").spec.standby
+        )
+
+
+def test_only_a_deploy_that_starts_other_tasks_takes_a_snapshot_first(guarded):
+    assert 0 == guarded.deploy(db=DB)
+    assert () == guarded.set.kept
+    guarded.proposed.clear()
+    assert 0 == guarded.deploy(db=DB, migrate="image: app, command: [finish], restart: 'no'")
+    assert [KeepSnapshot, PutStack] == [type(one) for one in guarded.proposed]
+    assert [("t", 1, True)] == [(k.stack, k.stack_revision, k.is_taken) for k in guarded.set.kept]
+
+
+def test_a_snapshot_of_code_that_was_changed_by_hand_belongs_to_no_revision(guarded):
+    assert 0 == guarded.run("service update t_db --env-add A=1"), guarded.err
+    assert 0 == guarded.deploy(db=NEW_DB)
+    assert [1, None] == [row["stack_revision"] for row in guarded.rows("volume snapshot ls")]
+
+
+def test_without_a_snapshot_a_deploy_is_refused_and_an_update_warns(guarded, monkeypatch):
+    monkeypatch.setattr(snapshots, "TAKE_S", 0)
+    guarded.takes_snapshots = False
+    assert CONFLICT == guarded.deploy(db=NEW_DB)
+    assert "--no-snapshot" in guarded.err
+    assert ("db:1", ()) == (guarded.view.find_service("t_db").spec.task.image, guarded.set.kept)
+    assert 0 == guarded.deploy("deploy --no-snapshot", db=NEW_DB)
+    assert 0 == guarded.run("service update t_db --env-add A=1")
+    assert "warning: t_data gets no snapshot" in guarded.err
+
+
+@pytest.mark.parametrize("db_waits", [False, True])
+def test_code_and_data_return_together_and_the_migration_runs_again(cluster, db_waits):
+    def release(number):
+        done = "depends_on: {migrate: {condition: service_completed_successfully}}"
+        return cluster.deploy(
+            db=DB.replace("db:1", f"db:{number}") + (f", {done}" if db_waits else ""),
+            migrate=f"image: 'app:{number}', command: [finish], restart: 'no'",
+            web=f"image: 'app:{number}', {done}",
+        )
+
+    assert 0 == release(1), cluster.err
+    cluster.settle(20)
+    assert 0 == release(2), cluster.err
+    cluster.settle(20)
+    cluster.proposed.clear()
+    assert 0 != cluster.run("stack rollback t --with-data")
+    assert "without all later writes" in cluster.err
+    assert [] == cluster.proposed
+
+    assert 0 == cluster.run("stack rollback t --with-data --yes"), cluster.err
+    assert [RollBackStack] == [type(one) for one in cluster.proposed]
+    runs = [(image, epoch) for name, image, epoch in cluster.started if name == "t_db"]
+    assert [("db:1", 1), ("db:2", 1), ("db:1", 2)] == runs
+    assert 0 == release(2)
+    migrations = [image for name, image, _ in cluster.started if name == "t_migrate"]
+    assert ["app:1", "app:2", "app:1", "app:2"] == migrations
+
+
+def test_no_replica_keeps_the_new_code_for_the_old_data(cluster):
+    volumes = "data: {name: 'data-{{.Task.Slot}}'}"
+    replicas = "deploy: {replicas: 2, rollback_config: {parallelism: 1, delay: 30s}}"
+    for db in (DB, NEW_DB):
+        assert 0 == cluster.deploy(volumes=volumes, db=f"{db}, {replicas}"), cluster.err
+        cluster.settle(20)
+    cluster.started.clear()
+    assert 0 == cluster.run("stack rollback t --with-data --yes"), cluster.err
+    assert [("t_db", "db:1", 2)] * 2 == cluster.started
+
+
+def test_a_rollback_with_data_changes_nothing_if_the_data_cannot_return(guarded):
+    assert 0 == guarded.deploy("deploy --no-snapshot", db=NEW_DB)
+    assert CONFLICT == guarded.run("stack rollback t --with-data --to 1 --yes")
+    assert "t_data has no snapshot from the end of stack revision 1" in guarded.err
+    assert 0 == guarded.deploy(db=DB)
+    guarded.copy_state, guarded.down = CopyState.COPYING, {"n1"}
+    guarded.settle()
+    assert CONFLICT == guarded.run("stack rollback t --with-data --to 2 --yes")
+    assert "db:1" == guarded.view.find_service("t_db").spec.task.image
+
+
+def test_a_rollback_of_one_stack_cannot_restore_the_data_of_another(guarded):
+    command = RollBackStack(name="other", to=1, snapshots={guarded.set.id: "kept-1-1"})
+    with pytest.raises(Denied, match="t_data belongs to stack t"):
+        check_command(
+            command, "ci", Access(role=AccessRole.DEPLOY, stacks=("other",)), guarded.view
+        )
