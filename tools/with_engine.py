@@ -145,6 +145,9 @@ def _daemon() -> Iterator[None]:
             yield
         finally:
             _stop(daemon)
+            # The daemon leaves this mount behind once a container has used the host's network.
+            if (namespace := Path(directory, "exec/netns/default")).exists():
+                subprocess.run(["umount", namespace], check=False)
             for bridge in sorted(_bridges() - bridges):
                 subprocess.run(["ip", "link", "delete", bridge], check=False)
 

@@ -11,9 +11,11 @@ from typing import assert_never
 from attrs import evolve
 
 from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.fence.host_fence import HostFence
+from meshswarm.agent.fence.interface import Fence
+from meshswarm.agent.fence.node_lease import NodeLease
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
-from meshswarm.agent.lease import Lease
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import keep_up
@@ -22,7 +24,6 @@ from meshswarm.agent.reporter import Reporter
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, root_of
 from meshswarm.agent.saved.epoch_file import EpochFile
-from meshswarm.agent.saved.last_contact import ContactFile
 from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
 from meshswarm.agent.serving.logs import serve_logs
@@ -45,10 +46,6 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
-
-NOTE_CONTACT_S = 1.0
-"""How often the time of the last contact with a manager is saved. An agent that restarts without a
-manager counts `stop_after` from the saved time, so an old one would end tasks too early."""
 
 RESOLVE_TIMEOUT_S = 1.0
 """How long to wait for a manager's host name. The node's description leaves out names that are not
@@ -98,16 +95,17 @@ class Agent:
         if wrapping is not None:
             keys = self._lockable = LockableKeys(data_dir, wrapping, root)
         self.space = DiskSpace(settings, identity.name, data_dir)
+        fence = host.fence
         if runtimes is None:
+            fence = fence or HostFence(data_dir, _engine_of(settings))
             runtimes = make_runtimes(settings, identity, data_dir, root, keys)
         self.runtimes = {runtime.kind: runtime for runtime in runtimes}
         self.endpoint = endpoint
         self._ways = [peer.address for peer in managers if peer.address is not None]
         memory = MemoryFile(data_dir / "state.cbor", identity.cluster_id, identity.node_id, keys)
-        self._contact = ContactFile(data_dir / "contact")
         self._disk = host.calls("agent contact", 1)
-        earlier_ms = self._contact.load()
-        self._lease = Lease(host.boot_ms() if earlier_ms is None else earlier_ms)
+        self._contact = NodeLease(data_dir / "contact", host.boot_ms, self._disk)
+        self._lease = self._contact.lease
         self.traffic = self._traffic_of(network, settings, identity, data_dir) if network else None
         self.session = Session(
             endpoint,
@@ -142,13 +140,20 @@ class Agent:
         """The work that `run` keeps going, by name."""
         self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
         """Functions that add their facts to each description of the node."""
+        self._add_fence(fence)
+
+    def _add_fence(self, fence: Fence | None) -> None:
+        self.session.before_registering = self._contact.before_registering
+        if fence is not None:
+            renewals = self._contact.renewals(fence, self.supervisor, self.runtime_of)
+            self.supervisor.renewals, self.parts["fence"] = renewals, renewals.run
 
     def _own_parts(self) -> dict[str, Work]:
         parts: dict[str, Work] = {
             "supervisor": self.supervisor.run,
             "reporter": self._reporter.run,
             "session": self.session.run,
-            "contact": self._note_contact,
+            "contact": partial(self._contact.keep_saved, lambda: self.supervisor.has_leases),
             "prober": self._prober.run,
             "lock": self._follow_lock,
         }
@@ -165,7 +170,7 @@ class Agent:
     def _traffic_of(
         self, network: NetworkSettings, settings: AgentSettings, me: AgentIdentity, data_dir: Path
     ) -> Traffic:
-        engine = settings.docker_host or os.environ.get("DOCKER_HOST", "")
+        engine = _engine_of(settings)
         return Traffic(network, me, data_dir, engine, lambda: self.session.describe_again())
 
     @property
@@ -220,7 +225,7 @@ class Agent:
             log.warning("stopping without an announcement: %s", str(error) or "no answer")
             return
         if self.supervisor.has_leases:
-            self._save_contact()
+            await self._contact.extended()
         log.info("announced a restart within=%gs", restart_ms / 1_000)
 
     async def reach(self, node_id: NodeId) -> NodeLink:
@@ -230,20 +235,6 @@ class Agent:
     async def leave(self) -> list[str]:
         """Take this node out of the cluster, as `Session.leave` does. Its tasks move first."""
         return await self.session.leave()
-
-    async def _note_contact(self) -> None:
-        """Keep noting the last contact for the next process, while a task with `stop_after` runs
-        here."""
-        while True:
-            if self.supervisor.has_leases:
-                await self._disk.finish(self._save_contact)
-            await asyncio.sleep(NOTE_CONTACT_S)
-
-    def _save_contact(self) -> None:
-        try:
-            self._contact.save(self._lease.contact_ms)
-        except OSError as error:
-            log.warning("cannot note when a manager last knew of this node: %s", error)
 
     async def stop_tasks(self, timeout_s: float) -> None:
         """Stop and remove all tasks, since this node no longer belongs to the cluster."""
@@ -262,6 +253,8 @@ class Agent:
 
     def _look(self, record: TaskRecord) -> None:
         self._prober.look(record)
+        if self.supervisor.renewals is not None:
+            self.supervisor.renewals.look(record)
         if self.traffic is not None:
             self.traffic.look(record)
 
@@ -290,6 +283,10 @@ class Agent:
             if runtime.board.look(task_id) is not None:
                 return runtime
         return None
+
+
+def _engine_of(settings: AgentSettings) -> str:
+    return settings.docker_host or os.environ.get("DOCKER_HOST", "")
 
 
 def make_runtimes(

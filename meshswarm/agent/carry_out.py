@@ -1,9 +1,10 @@
 """Carry out single steps of the plan, in the runtime of their task."""
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from meshswarm.agent import last_line
+from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
@@ -46,10 +47,12 @@ class StepRunner:
         runtimes: Mapping[RuntimeKind, Runtime],
         files: FileStore,
         traffic: Traffic | None = None,
+        renewals: Callable[[], Renewals | None] = lambda: None,
     ) -> None:
         self._traffic = traffic
         self._runtimes = runtimes
         self._files = files
+        self._renewals = renewals
 
     async def perform(self, record: TaskRecord, step: Step) -> Held | Failure | None:
         """Carry out a step. Return the container or process afterwards, or the failure."""
@@ -91,6 +94,8 @@ class StepRunner:
             await self._traffic.settle(assignment)
 
     async def _start(self, runtime: Runtime, record: TaskRecord) -> None:
+        if record.stop_after_s is not None and (renewals := self._renewals()) is not None:
+            await renewals.before_start(record)
         await runtime.start(record.task_id)
         if self._traffic is not None:
             await self._traffic.settle(record.assignment)

@@ -10,6 +10,9 @@ from collections import deque
 MAX_SENT = 256
 """How many heartbeats may wait for a manager's confirmation; beyond that the oldest are dropped."""
 
+CUT_MS = 2**53
+"""The age of a task's lease once the fence has cut the task off. Nothing renews such a lease."""
+
 
 class Lease:
     """Keeps the time of the latest heartbeat that certainly reached the leader.

@@ -26,6 +26,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.agent import start_steps, statuses
+from meshswarm.agent.lease import CUT_MS
 from meshswarm.agent.task_record import (
     Failure,
     Fetch,
@@ -177,13 +178,13 @@ def next_step(
 ) -> Step:
     """Return the one thing to do now for this task. `records` are all records of the node.
 
-    `alone_ms` is how long no manager has known of this node (`lease`). `held_back` says why the
-    task's volumes may not be used yet.
+    `alone_ms` is how long no manager has known of this node (`lease`). It is `CUT_MS` once the
+    fence has cut the task off. `held_back` says why the task's volumes may not be used yet.
     """
     is_unclaimed = record.assignment is None and not record.confirmed
     left_ms = _until_fenced_ms(record, alone_ms)
     if left_ms is not None and left_ms <= 0:
-        return _fence(record, now_ms)
+        return _fence(record, now_ms, is_cut=alone_ms >= CUT_MS)
     step = _unclaimed(record, now_ms) if is_unclaimed else _next_step(record, records, now_ms)
     if held_back and isinstance(step, Prepare | Start):
         step = start_steps.wait_for_volumes(record, held_back)
@@ -220,21 +221,22 @@ def _next_step(record: TaskRecord, records: Records, now_ms: int) -> Step:
 def _until_fenced_ms(record: TaskRecord, alone_ms: int) -> int | None:
     """Return how long the task may still run without a manager; None if there is no limit."""
     after_s: float | None = None
-    if record.assignment is not None and record.is_wanted:
-        after_s = record.assignment.spec.stop_after_s
+    is_cut, has_ended = alone_ms >= CUT_MS, not (record.runs or record.status.state.is_terminal)
+    if record.assignment is not None and (record.is_wanted or (is_cut and has_ended)):
+        after_s = 0 if is_cut else record.stop_after_s
     elif record.assignment is None and not record.confirmed and record.stopping is None:
         after_s = record.held.stop_after_s if record.held is not None and record.runs else None
     return None if after_s is None else round(1_000 * after_s) - alone_ms
 
 
-def _fence(record: TaskRecord, now_ms: int) -> Step:
+def _fence(record: TaskRecord, now_ms: int, *, is_cut: bool) -> Step:
     """End a task that the cluster may soon replace elsewhere, and start nothing."""
     held = record.held
     if not record.looked:
         return Wait()
     if record.trouble is not None and now_ms < record.trouble.retry_at_ms:
         return Wait(until_ms=record.trouble.retry_at_ms)
-    if held is None or held.state is HeldState.CREATED:
+    if held is None or held.state is HeldState.CREATED or (is_cut and not record.runs):
         return Report(status=statuses.fenced(record, held, now_ms))
     if held.state is HeldState.EXITED:
         return Report(status=statuses.ended(record, held, now_ms))

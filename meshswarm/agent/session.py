@@ -114,6 +114,8 @@ class Session:
         self._heartbeats = manager_choice.ManagerChoice(beat_s=self._heartbeat_s, answered_s=0.0)
         self._boot_ms = boot_ms
         self._random = rng or random.Random()
+        self.before_registering: Callable[[], Awaitable[None]] | None = None
+        """Is awaited once the lease is shortened for a registration; may raise `Unavailable`."""
         endpoint.on_notify("session.beat_ack", self._on_ack)
         endpoint.on_notify("session.probe", self._on_probe)
 
@@ -332,6 +334,8 @@ class Session:
         self._description = self._description or await self._describe()
         hello = SessionHello(registration=self._registration(self._description))
         self._lease.registering(self._boot_ms())
+        if self.before_registering is not None:
+            await self.before_registering()
         async with link.stream(Lane.DATA, "session.open", codec.unstructure(hello)) as chunks:
             try:
                 async with asyncio.timeout(OPEN_TIMEOUT_S):

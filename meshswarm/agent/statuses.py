@@ -117,7 +117,7 @@ def fenced(record: TaskRecord, held: Held | None, now_ms: int) -> TaskStatus:
     """Return the status of a task that was stopped because no manager knew of this node."""
     assert record.assignment is not None
     after_s = record.assignment.spec.stop_after_s
-    message = f"its agent stopped it: no manager knew of its node for {after_s or 0:g} s"
+    message = f"its node stopped it: no manager knew of its node for {after_s or 0:g} s"
     return terminal(record, TaskState.SHUTDOWN, Reason.FENCED, message, held, now_ms)
 
 

@@ -18,7 +18,9 @@ from attrs import Factory, define, evolve
 
 from meshswarm.agent import assignment_batches, last_line, plan, statuses
 from meshswarm.agent.carry_out import StepRunner, kind_of
+from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
+from meshswarm.agent.lease import CUT_MS
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words, keep_up
 from meshswarm.agent.records_by_slot import Slots
@@ -105,11 +107,12 @@ class Supervisor:
         self._memory = memory
         self._say = say
         self._files = files
-        self._performer = StepRunner(runtimes, files, traffic)
+        self._performer = StepRunner(runtimes, files, traffic, lambda: self.renewals)
         self._now_ms = now_ms
         self._alone_ms = alone_ms
         self.volume_sets: VolumeSets | None = None
         """The part that keeps the node's volume sets. Without it, no task of a set starts."""
+        self.renewals: Renewals | None = None
         self._on_record = on_record
         self._records: dict[TaskId, TaskRecord] = memory.load()
         self._slots = Slots()
@@ -155,7 +158,7 @@ class Supervisor:
     def look_at_leased(self) -> None:
         """Let the tasks with `stop_after` decide again, since their volume sets have changed."""
         for task_id in sorted(self._slots.leased):
-            self._nudge(task_id)
+            self.nudge(task_id)
 
     def entry_records(self) -> Records:
         """Return the records of the HTTP entry's tasks."""
@@ -265,7 +268,7 @@ class Supervisor:
             self._say(record.task_id, record.status)
         if known is None or record.held != known.held:
             self._nudge_others(record)
-        self._nudge(record.task_id)
+        self.nudge(record.task_id)
         self._changed.set()
         self._on_record(record)
 
@@ -332,7 +335,8 @@ class Supervisor:
             self._put(plan.pulled(plan.seen(record, held), board.pulled(task_id)))
             self._attend(task_id)
 
-    def _nudge(self, task_id: TaskId) -> None:
+    def nudge(self, task_id: TaskId) -> None:
+        """Let a task decide again."""
         attended = self._attended.get(task_id)
         if attended is None:
             return
@@ -343,7 +347,7 @@ class Supervisor:
     def _nudge_others(self, record: TaskRecord) -> None:
         """Wake tasks that may wait for this one to leave their slot, or to have a network."""
         for other in self._slots.waiting_for(record):
-            self._nudge(other)
+            self.nudge(other)
 
     # --- one coroutine per task
     # -----------------------------------------------------------------------
@@ -373,8 +377,10 @@ class Supervisor:
                 await self._files.drop(task_id)
                 attended.has_files = False
             beside = self._slots.beside(record, self._records)
-            held_back = why_held_back(self.volume_sets, record)
-            step = plan.next_step(record, beside, self._now_ms(), self.alone_ms(record), held_back)
+            fence, held_back = self.renewals, why_held_back(self.volume_sets, record)
+            held_back = (fence and fence.why_wait(record)) or held_back
+            alone_ms = CUT_MS if fence and fence.is_cut(record) else self.alone_ms(record)
+            step = plan.next_step(record, beside, self._now_ms(), alone_ms, held_back)
             match step:
                 case Wait(until_ms=until_ms):
                     await self._sleep(attended.nudge, until_ms)

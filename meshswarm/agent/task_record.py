@@ -213,6 +213,13 @@ class TaskRecord:
         )
 
     @property
+    def stop_after_s(self) -> float | None:
+        """Return the length of the task's lease; None if it has none."""
+        if self.assignment is not None:
+            return self.assignment.spec.stop_after_s
+        return self.held.stop_after_s if self.held else None
+
+    @property
     def place(self) -> tuple[ServiceId, int] | None:
         """Return the task's service and slot; None until a manager or the runtime has named
         them."""

@@ -104,7 +104,7 @@ def test_a_task_is_stopped_once_no_manager_has_known_of_its_node_for_so_long() -
     toy.settle()
     status = toy.status()
     assert (TaskState.SHUTDOWN, Reason.FENCED) == (status.state, status.reason)
-    assert "its agent stopped it: no manager knew of its node for 30 s" == status.message
+    assert "its node stopped it: no manager knew of its node for 30 s" == status.message
 
 
 def test_others_run_on_whatever_happens() -> None:
@@ -165,7 +165,7 @@ async def test_a_process_is_ended_when_no_manager_has_known_of_its_node_for_long
         await rig.until(lambda: any(one.state.is_terminal for one in rig.said))
         [end] = [one for one in rig.said if one.state.is_terminal]
         assert (TaskState.SHUTDOWN, Reason.FENCED) == (end.state, end.reason)
-        assert "its agent stopped it: no manager knew of its node for 0.2 s" == end.message
+        assert "its node stopped it: no manager knew of its node for 0.2 s" == end.message
         # It ignores its stop signal, so SIGKILL came after the grace period; the other one runs on.
         assert 137 == end.exit_code
         assert rig.supervisor.records[TaskId("t2")].runs

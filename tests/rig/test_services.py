@@ -2,13 +2,18 @@
 
 import json
 import shutil
+import signal
+import socket
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from meshswarm.agent.fence.kernel import KERNEL_SLACK_MS
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Health, Reason, Task, TaskState
@@ -158,6 +163,82 @@ def test_a_host_that_is_cut_off_stops_what_may_run_only_once_before_it_runs_else
         hosts.rig.plug(before.host)
     eventually(lambda: are_ready(hosts))
     assert [after] == hosts.running("t_web")
+
+
+def echo_server(hosts: Fleet, dev: Dev, lease_s: int) -> socket.socket:
+    """Deploy an echo server with a lease on host b, and return a connection to it."""
+    more = f"""
+    ports: ["7007:7"]
+    deploy: {{placement: {{constraints: [node.hostname == b]}}, update_config: {{monitor: 500ms}}}}
+    x-meshswarm: {{stop_after: {lease_s}s}}"""
+    dev.deploy(compose("exec nc -ll -p 7 -e cat", more).replace("500ms\n", "4s\n"))
+    eventually(lambda: answers(hosts))
+    return socket.create_connection((hosts.rig.address("b"), 7007), PATIENCE_S)
+
+
+def echoes(connection: socket.socket) -> bool:
+    with suppress(OSError):
+        connection.sendall(b"?")
+        return connection.recv(1) == b"?"
+    return False
+
+
+def answers(hosts: Fleet) -> bool:
+    with suppress(OSError), socket.create_connection((hosts.rig.address("b"), 7007), 1) as new:
+        return echoes(new)
+    return False
+
+
+@pytest.mark.parametrize(
+    "number", [signal.SIGSTOP, pytest.param(signal.SIGKILL, marks=pytest.mark.long)]
+)
+def test_a_task_is_cut_off_and_ended_although_its_agent_is_frozen_or_dead(
+    hosts: Fleet, dev: Dev, number: int
+) -> None:
+    with echo_server(hosts, dev, 5) as connection:
+        (task,) = [one for one in view(hosts).tasks.values() if not one.status.state.is_terminal]
+        hosts.signal_node("b", number)
+        try:
+            connection.settimeout(1)
+            last_s = began_s = time.monotonic()
+            while (asked_s := time.monotonic()) < began_s + PATIENCE_S and echoes(connection):
+                last_s = asked_s
+                time.sleep(0.05)
+            assert last_s - began_s <= 5 + KERNEL_SLACK_MS / 1_000
+            assert not answers(hosts)
+            eventually(lambda: not hosts.running("t_web"))
+        finally:
+            hosts.signal_node("b", signal.SIGCONT)
+            if number == signal.SIGKILL:
+                hosts.kill_node("b")
+                hosts.start_node("b")
+    eventually(lambda: are_ready(hosts) and answers(hosts))
+    log = (hosts.folder / "b.log").read_text()
+    assert f"task={task.name} state=shutdown reason=fenced" in log
+
+
+def test_an_announced_restart_and_a_quick_crash_of_the_agent_harm_no_leased_task(
+    hosts: Fleet, dev: Dev
+) -> None:
+    def restart() -> None:
+        before = view(hosts).find_node("b").incarnation
+        hosts.start_node("b")
+        eventually(lambda: view(hosts).find_node("b").incarnation > before)
+
+    def stays_for_a_lease() -> None:
+        until_s = time.monotonic() + 12
+        eventually(lambda: not echoes(connection) or time.monotonic() > until_s)
+        assert echoes(connection)
+
+    with echo_server(hosts, dev, 12) as connection:
+        (before,) = hosts.running("t_web")
+        hosts.stop_node("b")
+        stays_for_a_lease()
+        restart()
+        hosts.kill_node("b")
+        restart()
+        stays_for_a_lease()
+    assert [before] == hosts.running("t_web")
 
 
 # --- secrets --------------------------------------------------------------------------------------

@@ -129,6 +129,10 @@ class Fleet:
         node.kill()
         node.wait()
 
+    def signal_node(self, host: str, number: int) -> None:
+        """Send a signal, such as SIGSTOP, to the host's node alone."""
+        self._nodes[host].send_signal(number)
+
     # --- what runs --------------------------------------------------------------------------------
 
     def python_of(self, host: str) -> str:

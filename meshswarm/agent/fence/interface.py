@@ -1,6 +1,6 @@
 """Define the fence: what ends a task at its deadline without the agent's help."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 
 from attrs import frozen
@@ -16,13 +16,20 @@ class Leased:
     task_id: TaskId
     until_ms: int
     """The deadline, by the host's boot clock."""
+    lease_ms: int
+    """The task's `stop_after`."""
     runtime: RuntimeKind
     runtime_id: str
     grace_s: float
     """The time from the deadline to SIGKILL."""
     stop_signal: str = "SIGTERM"
+    """Empty once the agent has sent the signal itself."""
     is_starting: bool = False
     """Whether the task's first process may not exist yet."""
+    can_be_cut: bool = True
+    """Whether `Fence.obstacle` has nothing to say about the task."""
+    must_be_cut: bool = False
+    """Whether the task is replaced before its grace period ends, as those of volume sets are."""
 
 
 class Fence(Protocol):
@@ -32,10 +39,13 @@ class Fence(Protocol):
     def obstacle(self, spec: TaskSpec) -> str:
         """Return why the traffic of such a task cannot be stopped on this host; "" if it can."""
 
-    async def hold(self, tasks: Sequence[Leased], released: Collection[TaskId]) -> None:
+    async def hold(
+        self, tasks: Sequence[Leased], released: Collection[TaskId]
+    ) -> Mapping[TaskId, str]:
         """Put these deadlines in force, also earlier ones, and forget the `released` tasks.
 
-        Other tasks keep their deadlines. A deadline that has passed is never moved.
+        Other tasks keep their deadlines, but at most one lease from now. A deadline that has passed
+        is never moved. Return the obstacles that have appeared for single tasks.
 
         :raises OSError: if the deadlines may not be in force.
         """

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -133,26 +134,38 @@ class Netserver:
             descriptors = (stack.enter_context(directory.listen()).fileno(), first.fileno())
             arguments = (directory.path.parent, self._dns_port, *descriptors)
             command = [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
-            run = partial(
-                subprocess.run,
-                pass_fds=descriptors,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=stack.enter_context(directory.log.open("ab")),
-                env=_environment(),
-                cwd="/",
-                start_new_session=True,
-                timeout=START_S,
-                check=True,
-            )
-            done = None
-            if "NOTIFY_SOCKET" in os.environ and os.geteuid() == 0:  # systemd runs the node
-                try:
-                    done = run([*SCOPED, *command])
-                except (FileNotFoundError, subprocess.CalledProcessError) as error:
-                    log.warning("the netserver starts without a scope of its own: %s", error)
-            done = done or run(command)
-            directory.note(int(done.stdout.split()[-1]), __version__)
+            start_apart(command, descriptors, directory, SCOPED)
+
+
+def start_apart(
+    command: Sequence[str], descriptors: Sequence[int], directory: Directory, scoped: Sequence[str]
+) -> None:
+    """Run a command that forks a process to outlive the node, and note the id that it prints.
+
+    :raises OSError, subprocess.SubprocessError: if the command fails.
+    """
+    with directory.log.open("ab") as errors:
+        run = partial(
+            subprocess.run,
+            pass_fds=descriptors,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=_environment(),
+            cwd="/",
+            start_new_session=True,
+            timeout=START_S,
+            check=True,
+        )
+        done = None
+        if "NOTIFY_SOCKET" in os.environ and os.geteuid() == 0:  # systemd runs the node
+            try:
+                done = run([*scoped, *command])
+            except (FileNotFoundError, subprocess.CalledProcessError) as error:
+                name = directory.path.name
+                log.warning("the %s starts without a scope of its own: %s", name, error)
+        done = done or run(command)
+    directory.note(int(done.stdout.split()[-1]), __version__)
 
 
 async def _call(connection: socket.socket, request: bytes, timeout_s: float) -> Taken:

@@ -1,6 +1,7 @@
 """Read processes from /proc, and identify them safely although process ids are reused."""
 
 import os
+import re
 import select
 import signal
 import time
@@ -33,6 +34,24 @@ def mark_of(pid: int) -> Mark | None:
     """Return the mark of a process; None if it does not exist."""
     fields = _stat(pid)
     return Mark(pid, int(fields[19])) if fields else None
+
+
+def parent_of(pid: int) -> int:
+    """Return the id of a process's parent; 0 if it has ended, or if its parent is not visible."""
+    fields = _stat(pid)
+    return int(fields[1]) if fields else 0
+
+
+def signal_number(name: str) -> int:
+    """Return the number of a signal such as `SIGINT`, `int`, `2` or `RTMIN+3`; 0 if unknown."""
+    found = re.fullmatch(r"(?:SIG)?([A-Z][A-Z0-9]*)?([+-]?[0-9]+)?", name.upper())
+    return int(getattr(signal, f"SIG{found[1]}", 0)) + int(found[2] or 0) if found else 0
+
+
+def boot_ms() -> int:
+    """Return milliseconds since the host was booted, including its sleep. Nobody can set this
+    clock."""
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
 
 @cache

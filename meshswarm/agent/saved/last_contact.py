@@ -4,17 +4,13 @@ Only the agent's next process on the same boot can use the note. When the host s
 tasks.
 """
 
-import time
 from pathlib import Path
 
+from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import boot_id
 from meshswarm.agent.saved.state_keys import write_aside
 
-
-def boot_ms() -> int:
-    """Return milliseconds since the host was booted, including its sleep. Nobody can set this
-    clock."""
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+boot_ms = procfs.boot_ms
 
 
 class ContactFile:

@@ -22,10 +22,13 @@ MAX_LOG_BYTES = 1024 * 1024
 
 
 class Directory:
-    """The files of the netserver that belongs to an agent's data directory."""
+    """The files of the netserver that belongs to an agent's data directory.
 
-    def __init__(self, data_dir: Path) -> None:
-        self.path = data_dir.absolute() / "netserver"
+    The watchdog has the same files under another `name`.
+    """
+
+    def __init__(self, data_dir: Path, name: str = "netserver") -> None:
+        self.path = data_dir.absolute() / name
         self.log = self.path / "log"
         self._process = self.path / "process"
 

@@ -307,9 +307,10 @@ def kill_all(data_dir: Path) -> int:
     """Kill every process that the agent of this data directory started; return how many there were.
 
     This imitates the loss of the host, so no agent need be running. It blocks until the processes
-    are gone. The netserver is killed too, but not counted.
+    are gone. The netserver and the watchdog are killed too, but not counted.
     """
     Directory(data_dir).kill()
+    Directory(data_dir, "watchdog").kill()
     return host_calls.kill_all(root_of(data_dir), KILL_TIMEOUT_S)
 
 

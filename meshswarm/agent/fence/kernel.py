@@ -1,0 +1,84 @@
+"""Keep a task's deadline in the nftables of its network namespace. All calls block.
+
+Packets pass only while the *gate* names a set whose elements have not timed out. The kernel counts
+a timeout from when it gets it, which may be long after it was computed. So a new deadline goes into
+a second set, and the gate is turned to that set only after the clock has shown that it was on time.
+"""
+
+import re
+from collections.abc import Callable
+
+KERNEL_SLACK_MS = 500
+"""How much later than its deadline the kernel may cut off a task; the leader allows for as much."""
+
+RESERVE_MS = 4_000
+"""The kernel's deadline is renewed when it is this near. That leaves time to replace a watchdog."""
+
+
+class KernelFence:
+    """One task's table. `run` carries out nftables commands as one transaction, or raises
+    `OSError`. Tasks that share a namespace have a table each, and each table can stop all traffic.
+    """
+
+    def __init__(self, name: str, run: Callable[[str], str], boot_ms: Callable[[], int]) -> None:
+        self._table, self._run, self._boot_ms = f"inet meshswarm_fence_{name}", run, boot_ms
+        self._is_built, self._until_ms = False, 0
+        self._spare = "a"
+        self.has_lapsed = False
+        """Whether the deadline of an earlier watchdog has passed."""
+        if f"table {self._table}" in run("list tables").splitlines():
+            listed = run(f"list table {self._table}")
+            if used := re.search(r"@([ab]) accept", listed):
+                self._spare = "b" if used[1] == "a" else "a"
+                self.has_lapsed = "expires" not in run(f"list set {self._table} {used[1]}")
+            else:
+                self.has_lapsed = "chain gate" in listed
+
+    def follow(self, until_ms: int) -> None:
+        """Let traffic pass until `until_ms` at the latest; write to the kernel only if needed."""
+        now_ms = self._boot_ms()
+        is_near = self._until_ms - now_ms <= max(RESERVE_MS, (until_ms - now_ms) // 3)
+        if until_ms <= now_ms:
+            until_ms = 0
+        if self._is_built and (
+            until_ms == self._until_ms or (until_ms > self._until_ms and not is_near)
+        ):
+            return
+        was_built, self._is_built = self._is_built, False  # a failure may mean that it was deleted
+        table, spare = self._table, self._spare
+        if not was_built:
+            sets = (f"set {name} {{ type nf_proto; flags timeout; }}\n" for name in "ab")
+            self._run(f"table {table} {{\n{''.join(sets)}}}")
+        commands = [] if was_built else [self._chains()]
+        commands.append(f"flush chain {table} gate")
+        if until_ms:
+            self._fill_spare(until_ms)
+            commands.append(f"add rule {table} gate meta nfproto @{spare} accept")
+        self._run("\n".join(commands))
+        self._is_built, self._until_ms = True, until_ms
+        self._spare = "b" if spare == "a" else "a"
+
+    def _fill_spare(self, until_ms: int) -> None:
+        where, began_ms = f"{self._table} {self._spare}", self._boot_ms()
+        seconds, milliseconds = divmod(max(1, until_ms - began_ms), 1_000)
+        minutes, seconds = divmod(seconds, 60)
+        timeout = f"timeout {minutes}m{seconds}s{milliseconds + 10}ms"  # less than a tick is never
+        self._run(f"flush set {where}\nadd element {where} {{ ipv4 {timeout}, ipv6 {timeout} }}")
+        if self._boot_ms() - began_ms > KERNEL_SLACK_MS - 50:
+            raise TimeoutError("the kernel got the deadline too late")
+
+    def _chains(self) -> str:
+        table = self._table
+        lines = [f"add chain {table} gate"]
+        for hook, device in (("prerouting", "iif"), ("postrouting", "oif")):
+            lines += [
+                f"add chain {table} {hook} {{ type filter hook {hook} priority 0; policy drop; }}",
+                f"flush chain {table} {hook}",
+                f"add rule {table} {hook} {device} 1 accept",  # the index of loopback
+                f"add rule {table} {hook} jump gate",
+            ]
+        return "\n".join(lines)
+
+    def remove(self) -> None:
+        """Let all traffic pass."""
+        self._run(f"add table {self._table}\ndelete table {self._table}")

@@ -1,0 +1,71 @@
+"""Find the processes of containers and their network namespaces, without asking the engine."""
+
+import os
+import re
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from meshswarm.agent.network import programs
+from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.runtimes import procfs
+from meshswarm.agent.runtimes.procfs import Mark
+
+ALL_AGAIN_MS = 200
+"""How long a process that belongs to no wanted container is not looked at again."""
+
+_CONTAINER = re.compile(r"(?<!conmon-)\b[0-9a-f]{64}\b")
+"""A container's id in the name of a control group. Podman's monitor has a group of its own."""
+
+
+class Finder:
+    """Finds processes by their control groups, cheaply enough for many looks in a second."""
+
+    def __init__(self) -> None:
+        self._wanted: Collection[str] = ()
+        self._others: set[str] = set()
+        self._all_at_ms = 0
+
+    def find(self, containers: Collection[str], now_ms: int) -> dict[str, list[Mark]]:
+        """Return the living processes of each container, the oldest first."""
+        is_full = containers != self._wanted or now_ms >= self._all_at_ms
+        if is_full:
+            self._wanted, self._others, self._all_at_ms = containers, set(), now_ms + ALL_AGAIN_MS
+        found: dict[str, list[Mark]] = {one: [] for one in containers}
+        for name in filter(str.isdigit, set(os.listdir("/proc")) - self._others):
+            # The second look at the group shows that the mark is not that of a later process.
+            if _containers_of(name) & found.keys() and (mark := procfs.mark_of(int(name))):
+                for container in _containers_of(name) & found.keys() if mark.is_alive else ():
+                    found[container].append(mark)
+            elif is_full:
+                self._others.add(name)
+        return {key: sorted(marks, key=lambda m: (m.start, m.pid)) for key, marks in found.items()}
+
+
+def _containers_of(pid: str) -> set[str]:
+    with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
+        return set(_CONTAINER.findall(file.read(16_384).decode(errors="replace")))
+    return set()  # the process has ended
+
+
+def nftables_of(processes: Sequence[Mark]) -> Nftables:
+    """Return the rules of the container with these processes.
+
+    A namespace is the container's only if it differs from that of the program that has started the
+    container. The first processes of a container are still in the engine's namespace.
+
+    :raises OSError: if the container has no such namespace, or none yet.
+    """
+    pids = {mark.pid for mark in processes}
+    for mark in processes:
+        with suppress(FileNotFoundError, ProcessLookupError), open(_net(mark.pid), "rb") as file:
+            parent = procfs.parent_of(mark.pid)
+            if not parent or parent in pids:
+                continue
+            own, outer = os.fstat(file.fileno()), (os.stat(_net(p)) for p in (parent, os.getpid()))
+            if not any(os.path.samestat(own, one) for one in outer) and mark.is_alive:
+                return programs.inside(file.fileno(), Nftables)
+    raise OSError("it shares the network of its host" if pids else "its processes are not visible")
+
+
+def _net(pid: int) -> str:
+    return f"/proc/{pid}/ns/net"

@@ -1,0 +1,282 @@
+"""The watchdog: a process that keeps deadlines in the kernel, and ends tasks at their deadlines.
+
+It takes one line of JSON on each connection, and answers with one. A watchdog serves the agents of
+later releases too, so fields may only be added. It ends when it has no task left.
+"""
+
+import json
+import logging
+import os
+import resource
+import select
+import signal
+import socket
+import sys
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+from attrs import define, fields_dict, frozen
+
+from meshswarm.agent.fence import processes
+from meshswarm.agent.fence.kernel import KernelFence
+from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.runtimes import procfs
+from meshswarm.agent.runtimes.procfs import Mark, boot_ms
+
+log = logging.getLogger(__name__)
+
+STARTING_MS, ENDING_MS, RETRY_MS, RUNNING_MS = 10, 100, 1_000, 5_000
+"""The time between two looks at the processes of a task, by its state."""
+
+AGENT_FIRST_MS = 1_000
+"""How long the agent may send the stop signal itself. Many programs take a second one as a kill."""
+
+LATE_START_MS = 600_000
+"""How long after its deadline a container is expected to be started by an engine that hangs."""
+
+IDLE_MS = 5_000
+"""How long the watchdog stays without a task."""
+
+
+@frozen(kw_only=True)
+class Order:
+    """A task as the agent describes it; see `Leased`."""
+
+    until_ms: int
+    lease_ms: int
+    grace_ms: int
+    stop_signal: int
+    container: str = ""
+    process: tuple[int, int] | None = None
+    """The id and start time of a plain process."""
+    is_starting: bool = False
+    can_be_cut: bool = False
+    must_be_cut: bool = False
+
+
+@define(kw_only=True)
+class Watched:
+    """One task. The file `marker` exists once its deadline has passed."""
+
+    order: Order
+    marker: Path
+    until_ms: int
+    look_at_ms: int = 0
+    first: Mark | None = None
+    """The task's oldest process; None until one was seen."""
+    misses: int = 0
+    """How many looks in a row have found no process, after one was seen."""
+    nftables: Nftables | None = None
+    fence: KernelFence | None = None
+    obstacle: str = ""
+    is_cut: bool = False
+    is_signalled: bool = False
+
+    def take(self, order: Order) -> None:
+        """Note a later order. A task that must be cut is renewed only while that is possible."""
+        if self.order.is_starting != order.is_starting:
+            self.look_at_ms = 0
+        self.order = order
+        is_stuck = self.is_cut or (order.must_be_cut and self.obstacle and not order.is_starting)
+        self.until_ms = min(self.until_ms, order.until_ms) if is_stuck else order.until_ms
+
+    def needs_look(self, now_ms: int) -> bool:
+        """Return whether `look` must be called with the task's processes."""
+        if not self.is_cut and now_ms >= self.until_ms:
+            return True
+        is_placed = self.fence is not None or not self.order.can_be_cut
+        is_quiet = is_placed and not self.is_cut
+        if now_ms >= self.look_at_ms and is_quiet and self.first and self.first.is_alive:
+            self.look_at_ms = now_ms + (ENDING_MS if self.order.is_starting else RUNNING_MS)
+        return now_ms >= self.look_at_ms
+
+    def look(self, marks: list[Mark], now_ms: int) -> bool:
+        """Fence the task's processes, or end them. Return whether to go on watching it."""
+        order, was_seen = self.order, self.first is not None
+        self.misses = self.misses + 1 if was_seen and not marks else 0
+        if self.misses:  # one look can miss a process that forks and ends, as at each start
+            self.look_at_ms = now_ms + STARTING_MS
+            return self.misses < 3
+        before, self.first = self.first, marks[0] if marks else None
+        # A container whose start is repeated gets another namespace.
+        if order.can_be_cut and (self.fence is None or (self.first != before and not self.is_cut)):
+            self._enter(marks, now_ms)
+        is_awaited = order.is_starting and (not marks or (order.can_be_cut and not self.fence))
+        pause_ms = STARTING_MS if is_awaited else ENDING_MS if self.is_cut else RETRY_MS
+        self.look_at_ms = now_ms + pause_ms
+        if now_ms < self.until_ms:
+            return True
+        if not self.is_cut and (marks or order.is_starting or order.must_be_cut):
+            self._cut()
+        if marks:
+            self._end(marks, now_ms, is_late=order.is_starting and not was_seen)
+        return bool(marks) or (order.is_starting and now_ms < self.until_ms + LATE_START_MS)
+
+    def _enter(self, marks: list[Mark], now_ms: int) -> None:
+        try:
+            with ExitStack() as unused:
+                nftables = unused.enter_context(closing(processes.nftables_of(marks)))
+                self.fence = KernelFence(self.order.container[:12], nftables.run, boot_ms)
+                unused.pop_all()
+        except OSError as error:
+            self.obstacle = str(error)
+            return
+        if self.nftables is not None:
+            self.nftables.close()
+        self.nftables = nftables
+        if self.fence.has_lapsed:
+            self.until_ms = min(self.until_ms, now_ms)
+        self.renew()
+
+    def renew(self) -> None:
+        """Bring the kernel's deadline in line with the task's."""
+        if self.fence is None:
+            return
+        for _ in range(3):  # the second attempt also rebuilds rules that the task has deleted
+            try:
+                self.fence.follow(self.until_ms)
+            except OSError as error:
+                self.obstacle = str(error)
+            else:
+                self.obstacle = ""
+                return
+
+    def _cut(self) -> None:
+        self.is_cut, self.look_at_ms = True, min(self.look_at_ms, self.until_ms + ENDING_MS)
+        self.renew()
+        log.warning("task=%s: its lease has run out", self.marker.name)
+        try:
+            self.marker.touch()
+        except OSError as error:  # the agent also learns it from the next answer
+            log.warning("cannot note that: %s", error)
+
+    def _end(self, marks: list[Mark], now_ms: int, *, is_late: bool) -> None:
+        order, over_ms = self.order, now_ms - self.until_ms
+        is_open = order.must_be_cut and (self.fence is None or bool(self.obstacle))
+        try:
+            if is_late or is_open or over_ms >= order.grace_ms:
+                for mark in marks:
+                    procfs.send(mark, signal.SIGKILL)
+            elif not self.is_signalled and over_ms >= min(AGENT_FIRST_MS, order.grace_ms // 2):
+                self.is_signalled = True
+                procfs.send(marks[0], order.stop_signal)  # signal 0 does nothing
+        except OSError as error:
+            self.obstacle = f"it cannot be signalled: {error}"
+
+    def close(self) -> None:
+        """Remove the task's rules, since others may share its namespace."""
+        try:
+            if self.fence is not None:
+                self.fence.remove()
+        except OSError as error:
+            log.warning("task=%s keeps its rules: %s", self.marker.name, error)
+        if self.nftables is not None:
+            self.nftables.close()
+
+
+class Watchdog:
+    """All watched tasks. `markers` is the folder for those that were cut off."""
+
+    def __init__(self, markers: Path) -> None:
+        self._markers, self._finder = markers, processes.Finder()
+        self.tasks: dict[str, Watched] = {}
+
+    def step(self) -> int:
+        """Do all that is due, and return the milliseconds until the next step."""
+        now_ms = boot_ms()
+        due = {key: task for key, task in self.tasks.items() if task.needs_look(now_ms)}
+        containers = {task.order.container for task in due.values()} - {""}
+        found = self._finder.find(containers, now_ms) if containers else {}
+        for key, task in due.items():
+            marks = [Mark(*task.order.process)] if task.order.process else []
+            marks = found.get(task.order.container) or [one for one in marks if one.is_alive]
+            if not task.look(marks, boot_ms()):
+                self.tasks.pop(key).close()
+        times = [now_ms + RETRY_MS]
+        for task in self.tasks.values():
+            task.renew()
+            times += [task.look_at_ms] if task.is_cut else [task.look_at_ms, task.until_ms]
+        return max(1, min(times) - boot_ms())
+
+    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Carry out a request as `Fence.hold` describes it."""
+        self.step()  # a renewal that comes after the deadline must not count
+        for key in self.tasks.keys() - request["tasks"].keys():
+            task = self.tasks[key]
+            task.until_ms = min(task.until_ms, boot_ms() + task.order.lease_ms)
+        for key, values in request["tasks"].items():
+            order = Order(**{name: values[name] for name in values.keys() & _FIELDS})
+            if key in self.tasks:
+                self.tasks[key].take(order)
+                continue
+            marker = self._markers / key
+            until_ms = min(order.until_ms, boot_ms()) if marker.exists() else order.until_ms
+            self.tasks[key] = Watched(order=order, marker=marker, until_ms=until_ms)
+        self.step()
+        for key in request["released"]:
+            self._release(key)
+        tasks = self.tasks.items()
+        return {
+            "cut": [key for key, task in tasks if task.is_cut],
+            "obstacles": {
+                k: t.obstacle for k, t in tasks if t.obstacle and not t.order.is_starting
+            },
+        }
+
+    def _release(self, key: str) -> None:
+        task = self.tasks.get(key)
+        if task is None or not (task.is_cut and task.first and task.first.is_alive):
+            if task is not None:
+                self.tasks.pop(key).close()
+            with suppress(OSError):  # most tasks have no marker
+                (self._markers / key).unlink()
+
+    def serve(self, listener: socket.socket) -> None:
+        """Watch and answer until no task is left. A new connection replaces the one before."""
+        connection: socket.socket | None = None
+        received, needed_ms, wait_ms = b"", boot_ms(), RETRY_MS
+        while boot_ms() < needed_ms + IDLE_MS:
+            poll = select.poll()
+            for one in filter(None, (listener, connection)):
+                poll.register(one, select.POLLIN)
+            ready = dict(poll.poll(wait_ms))
+            try:
+                if listener.fileno() in ready:
+                    connection, received = listener.accept()[0], b""
+                    connection.settimeout(0.1)
+                elif ready and connection is not None:
+                    received += (piece := connection.recv(1 << 20))
+                    if piece.endswith(b"\n"):
+                        answer = self.answer(json.loads(received))
+                        connection.sendall(json.dumps(answer).encode() + b"\n")
+                    if not piece or piece.endswith(b"\n"):
+                        connection = None
+            except (OSError, ValueError) as error:
+                log.warning("a request has failed: %s", error)
+                connection = None
+            wait_ms = self.step()
+            needed_ms = boot_ms() if self.tasks else needed_ms
+
+
+_FIELDS = fields_dict(Order).keys()
+
+
+def main() -> None:
+    """Start a watchdog in a session of its own, print its process id, and end.
+
+    The arguments are the folder for markers, and the descriptor of the listening socket.
+    """
+    if pid := os.fork():
+        os.write(1, b"%d\n" % pid)
+        os._exit(0)
+    os.setsid()
+    os.dup2(2, 1)  # the agent reads standard output until its end
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # each container takes one
+    Watchdog(Path(sys.argv[1])).serve(socket.socket(fileno=int(sys.argv[2])))
+
+
+if __name__ == "__main__":
+    main()

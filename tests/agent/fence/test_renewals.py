@@ -1,0 +1,160 @@
+"""The deadlines that an agent gives to its fence, and what it makes of a task that was cut off."""
+
+from collections.abc import Collection, Mapping, Sequence
+
+import pytest
+from attrs import evolve
+
+from meshswarm.agent import plan
+from meshswarm.agent.fence.interface import Leased
+from meshswarm.agent.fence.renewals import Renewals, leased_of
+from meshswarm.agent.lease import CUT_MS
+from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.task_record import Exit, HeldState, Report, Stop, TaskRecord
+from meshswarm.ids import TaskId
+from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
+from tests.agent.assignments import assignment, full, spec
+from tests.agent.toy import Toy
+
+T1 = TaskId("t1")
+LEASED = spec(stop_after_s=10.0, stop_grace_period_s=5.0)
+
+
+def running(volume_set: str = "") -> TaskRecord:
+    toy = Toy()
+    toy.tell(full(evolve(assignment(runs=LEASED), volume_set=volume_set)))
+    toy.settle()
+    return toy.records[T1]
+
+
+def exited(record: TaskRecord) -> TaskRecord:
+    assert record.held is not None
+    return plan.seen(record, evolve(record.held, state=HeldState.EXITED, exit=Exit(code=137)))
+
+
+def without_lease(record: TaskRecord) -> TaskRecord:
+    return evolve(record, assignment=assignment())
+
+
+class Notes:
+    """A fence that notes what it is given, with the agent's side of it."""
+
+    def __init__(self, record: TaskRecord) -> None:
+        self.records = {T1: record}
+        self.held: dict[TaskId, Leased] = {}
+        self.cut: set[TaskId] = set()
+        self.warnings: list[str] = []
+        self.nudged: list[TaskId] = []
+        self.why_not, self.is_broken, self.saves = "", False, 0
+        self.renewals = Renewals(
+            self,
+            self.records,
+            lambda: 0,
+            lambda record: 1_000,
+            lambda record, warning: self.warnings.append(warning),
+            self.nudged.append,
+            self._save,
+        )
+
+    async def _save(self) -> None:
+        self.saves += 1
+
+    def obstacle(self, spec: TaskSpec) -> str:
+        return self.why_not
+
+    async def hold(
+        self, tasks: Sequence[Leased], released: Collection[TaskId]
+    ) -> Mapping[TaskId, str]:
+        if self.is_broken:
+            raise OSError("the watchdog does not work")
+        self.held |= {one.task_id: one for one in tasks}
+        self.held = {key: one for key, one in self.held.items() if key not in released}
+        return {}
+
+    def has_cut(self, task_id: TaskId) -> bool:
+        return task_id in self.cut
+
+    async def after(self, record: TaskRecord) -> list[TaskId]:
+        """Return the tasks that the fence holds after this change."""
+        self.records[T1] = record
+        self.renewals.look(record)
+        await self.renewals.renew()
+        return list(self.held)
+
+
+def test_the_deadline_is_one_lease_after_the_last_renewal() -> None:
+    task = leased_of(running(), 2_000)
+    assert task is not None
+    assert (12_000, 5.0, "SIGTERM") == (task.until_ms, task.grace_s, task.stop_signal)
+    assert (False, False) == (task.is_starting, task.must_be_cut)
+    assert leased_of(without_lease(running()), 2_000) is None
+    assert leased_of(exited(running()), 2_000) is None
+
+
+def test_a_container_is_named_from_the_moment_when_its_start_may_be_under_way() -> None:
+    record = running()
+    assert record.held is not None
+    created = plan.seen(record, evolve(record.held, state=HeldState.CREATED))
+    assert leased_of(evolve(created, status=TaskStatus(state=TaskState.READY)), 0) is None
+    for state in (TaskState.STARTING, TaskState.SHUTDOWN):
+        task = leased_of(evolve(created, status=TaskStatus(state=state)), 0)
+        assert task is not None
+        assert task.is_starting
+
+
+def test_a_restarted_agent_renews_before_its_engine_answers() -> None:
+    record = running()
+    task = leased_of(evolve(record, held=None, looked=False, confirmed=False), 0)
+    assert task is not None
+    assert (record.status.runtime_id, 10_000) == (task.runtime_id, task.until_ms)
+
+
+def test_the_stop_signal_is_sent_only_once() -> None:
+    task = leased_of(plan.after(running(), Stop(kill=False), None, 0), 0)
+    assert task is not None
+    assert "" == task.stop_signal
+
+
+async def test_a_task_is_released_when_it_loses_its_lease_or_its_end_is_reported() -> None:
+    notes, record = Notes(running()), running()
+    assert [T1] == await notes.after(record)
+    assert [] == await notes.after(without_lease(record))
+    assert [T1] == await notes.after(record)
+    assert [T1] == await notes.after(exited(record))
+    assert [] == await notes.after(
+        evolve(exited(record), status=TaskStatus(state=TaskState.FAILED))
+    )
+
+
+async def test_a_task_that_was_cut_off_ends_as_fenced_whatever_happens_later() -> None:
+    notes, record = Notes(running()), without_lease(running())
+    await notes.renewals.renew()
+    notes.cut.add(T1)
+    assert [T1] == await notes.after(record)
+    assert (True, [T1]) == (notes.renewals.is_cut(record), notes.nudged)
+    assert Stop(kill=False, fenced=True) == plan.next_step(record, {}, 0, CUT_MS)
+    for desired in (DesiredState.RUNNING, DesiredState.SHUTDOWN):
+        ended = evolve(exited(record), assignment=assignment(desired=desired))
+        step = plan.next_step(ended, {}, 0, CUT_MS)
+        assert isinstance(step, Report)
+        assert (TaskState.SHUTDOWN, Reason.FENCED) == (step.status.state, step.status.reason)
+
+
+async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_set_waits() -> None:
+    notes = Notes(running())
+    notes.why_not = "its node does not run as root"
+    await notes.renewals.renew()
+    assert not notes.held[T1].can_be_cut
+    assert [True] == [one.endswith(notes.why_not) for one in notes.warnings]
+    assert "" == notes.renewals.why_wait(running())
+    assert notes.renewals.why_wait(running("s1")).endswith(notes.why_not)
+
+
+async def test_without_a_watchdog_only_a_task_of_a_volume_set_does_not_start() -> None:
+    notes = Notes(running())
+    notes.is_broken = True
+    await notes.renewals.before_start(running())
+    assert 1 == notes.saves
+    with pytest.raises(RuntimeFailure, match="the watchdog does not work"):
+        await notes.renewals.before_start(running("s1"))
