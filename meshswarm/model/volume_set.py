@@ -157,6 +157,15 @@ class KeptSnapshot:
 
 
 @frozen(kw_only=True)
+class SetPeer:
+    """The owner or a standby of a set, as the others reach it without a manager."""
+
+    public_key: bytes
+    address: str
+    """The node's address in the overlay."""
+
+
+@frozen(kw_only=True)
 class VolumeSet:
     """A set in the store. It outlives its services, as their volumes do."""
 

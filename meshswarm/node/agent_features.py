@@ -10,17 +10,19 @@ from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import serve_paths
+from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
+from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_set import PoolFacts
 
 
-def add_agent_features(agent: Agent) -> None:
+def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     """Let the agent answer the features' calls, and run their work beside its own parts."""
     BuildServer(agent.settings, agent.data_dir, agent.space).serve(agent.endpoint)
     LoadServer(agent.endpoint, agent.runtime_of)
@@ -29,7 +31,7 @@ def add_agent_features(agent: Agent) -> None:
     _add_images(agent)
     fetch = _add_prefetching(agent)
     _add_volumes(agent, fetch)
-    _add_standby(agent, fetch)
+    _add_standby(agent, keys, fetch)
     _add_entry(agent)
 
 
@@ -95,14 +97,18 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> None:
     agent.parts["volumes"] = transfers.run
 
 
-def _add_standby(agent: Agent, fetch: Fetch | None) -> None:
+def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> None:
     """Let the node keep volume sets. Without `fetch`, it has no engine."""
     if fetch is None:
         agent.describers.append(_without_pool)
         return
     from meshswarm.features.standby.agent.btrfs.wiring import add_pool
 
-    keeper = SetKeeper(agent, add_pool(agent), None, fetch)
+    need_overlay = agent.traffic.need_overlay if agent.traffic else lambda is_needed: None
+    datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)
+    keeper = SetKeeper(agent, add_pool(agent), datagrams, fetch)
+    keeper.on_sets = datagrams.take
+    agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_sets = keeper
     agent.parts["volume sets"] = keeper.run
 

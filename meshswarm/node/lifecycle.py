@@ -331,7 +331,7 @@ def _agent(
         wrapping=wrapping_key(raw(keys.secret)),
         network=network_settings_of(settings),
     )
-    add_agent_features(agent)
+    add_agent_features(agent, keys)
     return agent
 
 

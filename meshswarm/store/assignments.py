@@ -12,9 +12,9 @@ from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import LostNode
-from meshswarm.model.volume_set import VolumeSet
+from meshswarm.model.volume_set import SetPeer, VolumeSet
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.lookups.volume_sets import members_of, set_of, sorted_sets
+from meshswarm.store.lookups.volume_sets import has_moved, members_of, peers_of, set_of, sorted_sets
 from meshswarm.store.lookups.volumes import kept_for, running_spec
 from meshswarm.store.view import Key, Table, View, task_order
 
@@ -50,6 +50,7 @@ class SetAssignment:
     row: VolumeSet
     images: tuple[NeededImage, ...] = ()
     """The images that a standby needs for a takeover."""
+    peers: tuple[SetPeer, ...] = ()
 
 
 @frozen(kw_only=True)
@@ -214,7 +215,7 @@ def _sets_of(view: View, node_id: NodeId) -> tuple[SetAssignment, ...]:
         if row.concerns(node_id):
             members = members_of(view, row) if row.standby(node_id) else ()
             images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
-            found.append(SetAssignment(row=row, images=tuple(images)))
+            found.append(SetAssignment(row=row, images=tuple(images), peers=peers_of(view, row)))
     return tuple(found)
 
 
@@ -222,10 +223,10 @@ def concerns_all_nodes(before: View, after: View, changed: Iterable[Key]) -> boo
     """Return whether these rows may change assignments whose tasks are as they were.
 
     That is so if a user has forgotten volumes, or has changed how a service treats its data; and if
-    a volume set or its images may have changed.
+    a volume set, its images or its peers may have changed.
     """
     for table, key in changed:
-        if table is Table.VOLUME_SETS:
+        if table is Table.VOLUME_SETS or (table is Table.NODES and has_moved(before, after, key)):
             return True
         if table is Table.HELD_VOLUMES and key in before.held_volumes:
             held = after.held_volumes.get(key)

@@ -1,10 +1,11 @@
 """Volumes with a standby on three hosts: their data follows the service wherever it starts."""
 
+import time
 from collections.abc import Iterator
 
 import pytest
 
-from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.model.volume_set import LEASE_S, CopyState, VolumeSet
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
@@ -128,3 +129,27 @@ def test_a_new_volume_never_is_a_plain_one_and_goes_with_volume_rm(scene: Scene)
     scene.cli.run("volume", "rm", "t_new")
     eventually(lambda: not scene.sets())
     assert "" == "".join(scene.in_pool(one, "sets/*/*/epoch") for one in scene.hosts.names)
+
+
+def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Scene) -> None:
+    def filter_all(verb: str, protocol: str) -> None:
+        for host in hosts.names:
+            rule = ("INPUT", "-p", protocol, "--dport", "4747", "-j", "DROP")
+            hosts.rig.run(host, "iptables", "-w", verb, *rule)
+
+    hosts = scene.hosts
+    scene.deploy("new", standby=True)
+    owner, standby = scene.protected()
+    before = hosts.running("t_db")
+    filter_all("-I", "tcp")
+    for host in (standby, owner):  # each must know the other from its own files
+        until_s = time.monotonic() + LEASE_S
+        hosts.kill_node(host)
+        hosts.start_node(host)
+        eventually(lambda at=until_s: time.monotonic() > at or before != hosts.running("t_db"))
+    assert before == hosts.running("t_db")
+    filter_all("-I", "udp")
+    eventually(lambda: not hosts.running("t_db"))
+    filter_all("-D", "udp")
+    filter_all("-D", "tcp")
+    eventually(lambda: len(hosts.running("t_db")) == 1)

@@ -1,6 +1,7 @@
 """Make one pass over this host's network: devices, rules, names and ports.
 
-The pass changes nothing on a host until the cluster has a network or a published port.
+The pass changes nothing on a host until the cluster has a network or a published port, or the node
+has a volume set.
 """
 
 import logging
@@ -52,6 +53,8 @@ class HostNetwork:
         """The ports that no other program has; None until the netserver has answered."""
         self._published: Sequence[Ingress] | None = None
         self._failure = ""
+        self.is_needed = False
+        """Whether the node itself has traffic for the overlay."""
         self.is_connected = False
         """Whether this node has devices and rules in the kernel."""
 
@@ -90,7 +93,8 @@ class HostNetwork:
         insides |= self._kernel.containers.follow(containers if is_wired else {})
         outlook = evolve(outlook, containers=insides)
         self._ingresses = ingresses_of(outlook)
-        self.is_connected = is_wired and bool(outlook.routes.networks or self._ingresses)
+        is_needed = self.is_needed or bool(outlook.routes.networks or self._ingresses)
+        self.is_connected = is_wired and is_needed
         if is_doubted:
             self._kernel.doubt()
         self._published = None

@@ -105,6 +105,12 @@ class Traffic:
         self._wire = evolve(wire, problems=())
         return evolve(wire, problems=wire.problems + self._problems)
 
+    def need_overlay(self, is_needed: bool) -> None:
+        """Note whether the node needs the overlay even if no task does."""
+        if is_needed != self._host.is_needed:
+            self._host.is_needed = is_needed
+            self._is_due.set()
+
     async def leave(self) -> None:
         """Remove all devices and rules, and end the netserver, since the node was removed."""
         self._has_left = True

@@ -5,10 +5,11 @@ from collections.abc import Collection, Iterable, Mapping
 from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
+from meshswarm.model.addresses import node_address
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_set import VolumeSet
+from meshswarm.model.volume_set import SetPeer, VolumeSet
 from meshswarm.store.view import View
 
 _recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
@@ -73,3 +74,22 @@ def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
     """Return the specs whose images a node needs because it is a standby."""
     rows = (row for row in sorted_sets(view) if row.standby(node_id) is not None)
     return [spec.task for row in rows for spec in members_of(view, row)]
+
+
+def peers_of(view: View, row: VolumeSet) -> tuple[SetPeer, ...]:
+    """Return the set's owner and standbys, as far as they are in the overlay."""
+    found = (_peer(view, one) for one in (row.owner, *(one.node_id for one in row.standbys)))
+    return tuple(filter(None, found))
+
+
+def has_moved(before: View, after: View, node_id: str) -> bool:
+    """Return whether the other nodes of some volume set may reach this node in another way now."""
+    return bool(after.volume_sets) and len({_peer(v, NodeId(node_id)) for v in (before, after)}) > 1
+
+
+def _peer(view: View, node_id: NodeId) -> SetPeer | None:
+    node, member = view.nodes.get(node_id), view.members.get(node_id)
+    if node is None or member is None or not node.is_wired:
+        return None
+    address = node_address(node.description.wire.pool, node.number)
+    return SetPeer(public_key=member.public_key, address=address)

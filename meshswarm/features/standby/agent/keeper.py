@@ -66,6 +66,8 @@ class SetKeeper:
         self._latest: dict[str, VolumeSet] = {}
         """The rows that a manager has last sent to this process."""
         self._saved = self._load()
+        self.on_sets: Callable[[Sequence[SetAssignment]], None] = lambda sets: None
+        """Is called with the sets that a manager sends."""
         self._images: tuple[NeededImage, ...] = ()
         self._news, self._new_images = asyncio.Event(), asyncio.Event()
         self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
@@ -84,6 +86,7 @@ class SetKeeper:
         """Note all sets that concern this node, as a manager has sent them."""
         self._latest = {one.row.id: one.row for one in sets}
         self._news.set()
+        self.on_sets(sets)
         images = tuple(dict.fromkeys(image for one in sets for image in one.images))
         if images != self._images:
             self._images = images

@@ -1,0 +1,133 @@
+"""Carry promises as UDP datagrams between the nodes' addresses in the overlay.
+
+No firewall needs a rule for them. Both nodes of a pair keep sending from the same port, so each
+host takes what arrives for an answer. A datagram is its sender's public key, and a box that only
+the two nodes can make and open. The box names the sender again, so it cannot be sent back.
+"""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from nacl.exceptions import CryptoError
+from nacl.public import Box, PrivateKey, PublicKey
+
+from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
+from meshswarm.ids import NodeId, node_id_of
+from meshswarm.mesh.keys import KeyPair, raw
+from meshswarm.model.volume_set import SetPeer
+from meshswarm.store.assignments import SetAssignment
+
+log = logging.getLogger(__name__)
+
+PORT = 4755
+
+KNOCK_S = 2.0
+"""The time between two empty datagrams to each peer. A kernel forgets a flow after 30 s."""
+
+_IP_FREEBIND = 15
+"""Lets a socket have an address before the host has it."""
+
+
+class OverlayDatagrams:
+    """One node's end. The file `path` keeps its peers for a start without a manager.
+
+    `need_overlay` is told whether the node has peers.
+    """
+
+    def __init__(
+        self, keys: KeyPair, path: Path, need_overlay: Callable[[bool], None], port: int = PORT
+    ) -> None:
+        self.on_message: Callable[[NodeId, bytes], None] = lambda sender, data: None
+        self._keys, self._path, self._need_overlay, self._port = keys, path, need_overlay, port
+        self._socket: socket.socket | None = None
+        self._is_changed = asyncio.Event()
+        self._saved: list[SetPeer] = []
+        try:
+            self._saved = codec.decode(path.read_bytes(), list[SetPeer], lenient=True)
+        except FileNotFoundError:
+            pass
+        except (OSError, codec.Undecodable) as error:
+            log.warning("cannot read the peers of the volume sets: %s", error)
+        self._know(self._saved)
+
+    def take(self, sets: Sequence[SetAssignment]) -> None:
+        """Note the nodes of all sets that concern this node."""
+        peers = sorted({peer for one in sets for peer in one.peers}, key=lambda p: p.public_key)
+        if peers != self._peers:
+            self._know(peers)
+            self._is_changed.set()
+
+    def _know(self, peers: list[SetPeer]) -> None:
+        self._peers, secret = peers, PrivateKey(raw(self._keys.secret))
+        self._ways = {
+            node_id_of(one.public_key): (one.address, Box(secret, PublicKey(raw(one.public_key))))
+            for one in peers
+        }
+        self._address = self._ways.pop(self._keys.id, ("", None))[0]
+        self._need_overlay(bool(self._ways))
+
+    def send(self, node_id: NodeId, data: bytes) -> None:
+        """Send a message, without waiting and without raising."""
+        if node_id in self._ways:
+            address, box = self._ways[node_id]
+            self._send(self._keys.public + box.encrypt(self._keys.public + data), address)
+
+    def _send(self, datagram: bytes, address: str) -> None:
+        if self._socket is not None:
+            with suppress(OSError):  # like a datagram that is lost on its way
+                self._socket.sendto(datagram, (address, self._port))
+
+    def _receive(self, listener: socket.socket) -> None:
+        try:
+            datagram = listener.recv(4_096)
+            key, sealed = datagram[: len(self._keys.public)], datagram[len(self._keys.public) :]
+            sender = node_id_of(key)
+            data = self._ways[sender][1].decrypt(sealed)
+        except (OSError, LookupError, ValueError, CryptoError):  # empty, or not from a peer
+            return
+        if data.startswith(key):
+            self.on_message(sender, data.removeprefix(key))
+
+    async def run(self) -> None:
+        """Receive messages until cancelled. Raises `OSError` if the port is taken."""
+        while True:
+            address, loop = self._address, asyncio.get_running_loop()
+            if not address:
+                await self._while_at(address)
+                continue
+            with socket.socket(type=socket.SOCK_DGRAM) as listener:
+                listener.setblocking(False)
+                listener.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+                listener.bind((address, self._port))
+                self._socket = listener
+                loop.add_reader(listener, self._receive, listener)
+                try:
+                    await self._while_at(address)
+                finally:
+                    loop.remove_reader(listener)
+                    self._socket = None
+
+    async def _while_at(self, own: str) -> None:
+        """Keep the peers saved and their flows open, until this node gets another address."""
+        while self._address == own:
+            self._is_changed.clear()
+            for address, _ in self._ways.values():
+                self._send(b"", address)
+            if (peers := self._peers) != self._saved:
+                try:
+                    await asyncio.to_thread(self._save, peers)
+                except OSError as error:
+                    log.warning("cannot save the peers of the volume sets: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(KNOCK_S if self._peers else None):
+                    await self._is_changed.wait()
+
+    def _save(self, peers: list[SetPeer]) -> None:
+        self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        replace_file(self._path, codec.encode(peers, list[SetPeer]))
+        self._saved = peers
