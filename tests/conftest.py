@@ -12,7 +12,7 @@ import hypothesis
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-from tests.support import browser, docker_engine, forked, http_entry, rig
+from tests.support import browser, docker_engine, forked, http_entry, leaks, rig
 
 GC_THRESHOLD = (50_000, 20, 100)
 """As in the command line. With Python's own 700, the collector runs all the time."""
@@ -107,8 +107,12 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Escape captured bytes that are no text: workers send reports as UTF-8."""
+    """Say where leaks came from, and escape bytes that are no text: workers send UTF-8."""
     report = yield
+    if report.failed and (origins := leaks.origins(report.longreprtext)):
+        report.sections.append(("Leaks", "\n".join(origins)))
+    if report.when == "teardown":
+        leaks.note_end_of(report.nodeid)
     report.sections = [(name, _sendable(text)) for name, text in report.sections]
     if report.longrepr is not None and _sendable(str(report.longrepr)) != str(report.longrepr):
         report.longrepr = _sendable(str(report.longrepr))
