@@ -6,6 +6,7 @@ cannot reach outside of its own folder.
 
 import os
 import tarfile
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 
@@ -17,18 +18,39 @@ def extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> 
     if member.ischr() or member.isblk():
         return False
     path = _below(folder, member.name)
-    if member.islnk() and (other := _below(folder, member.linkname)).is_symlink():
-        member = member.replace(linkname=os.readlink(other), deep=False)
-        member.type = tarfile.SYMTYPE
+    other = _below(folder, member.linkname) if member.islnk() else None
+    link = member.linkname if member.issym() else None
+    if other is not None and other.is_symlink():
+        link = os.readlink(other)
     if path.is_symlink() or not (member.isdir() or member.isreg()) or path.is_fifo():
         path.unlink(missing_ok=True)
-    if member.issym():
-        path.symlink_to(member.linkname)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if link is not None:
+        path.symlink_to(link)
+    elif other is not None:
+        os.link(other, path)
     elif member.isfifo():
         os.mkfifo(path, member.mode & 0o666)
     else:
-        archive.extract(member, folder, filter="data")
+        _write(archive, member, path)
     return True
+
+
+def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
+    """Write a folder or a file, with the modes of tarfile's filter `data`.
+
+    That filter came with Python 3.11.4, and Debian 12 has 3.11.2.
+    """
+    if member.isdir():
+        path.mkdir(exist_ok=True)
+    elif member.isreg():
+        archive.makefile(member, str(path))
+    else:
+        raise tarfile.TarError(f"{member.name!r} is of an unknown kind")
+    with suppress(PermissionError):  # another user owns it, or the file system has no modes
+        if member.isreg():
+            path.chmod(member.mode & (0o755 if member.mode & 0o100 else 0o644) | 0o600)
+        os.utime(path, (member.mtime, member.mtime))
 
 
 def _below(folder: Path, name: str) -> Path:

@@ -58,3 +58,19 @@ def test_a_file_replaces_a_link_and_not_its_target(tmp_path: Path):
     (tmp_path / "own").write_text("mine")
     unpacked(tmp_path, ("a", SYMTYPE, "own"), ("a", REGTYPE, ""))
     assert ["", "mine"] == [(tmp_path / name).read_text() for name in ("a", "own")]
+
+
+@pytest.mark.parametrize(("sent", "kept"), [(0o6777, 0o755), (0o477, 0o644), (0o100, 0o700)])
+def test_a_file_keeps_its_time_and_a_safe_mode_without_filters(tmp_path, monkeypatch, sent, kept):
+    monkeypatch.delattr(tarfile.TarFile, "extract")  # it takes no filter before Python 3.11.4
+    monkeypatch.delattr(tarfile.TarInfo, "replace", raising=False)
+    packed, member = io.BytesIO(), tarfile.TarInfo("new/file")
+    member.mode, member.mtime, member.size, member.uid = sent, 1_000, 3, 4_321
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        archive.addfile(member, io.BytesIO(b"abc"))
+    with tarfile.open(fileobj=io.BytesIO(packed.getvalue()), mode="r|") as archive:
+        assert extract(archive, archive.next(), tmp_path)
+    found = (tmp_path / "new/file").stat()
+    assert (kept, 1_000) == (found.st_mode & 0o7777, found.st_mtime)
+    assert tmp_path.stat().st_uid == found.st_uid
+    assert b"abc" == (tmp_path / "new/file").read_bytes()

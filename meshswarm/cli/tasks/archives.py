@@ -81,14 +81,13 @@ def unpack(reader: Reader, parent: Path, name: str) -> int:
         with tarfile.open(fileobj=reader, mode="r|", bufsize=BUFFER_BYTES) as archive:
             for member in archive:
                 _, slash, rest = member.name.partition("/")
-                path = name + slash + rest
-                link = member.linkname
+                member.name = name + slash + rest
                 if member.islnk():  # links to a file in the archive need the new root, too
-                    link = f"{name}/{link.partition('/')[2]}"
-                if extract(archive, member.replace(name=path, linkname=link, deep=False), parent):
+                    member.linkname = f"{name}/{member.linkname.partition('/')[2]}"
+                if extract(archive, member, parent):
                     count += not member.isdir()
                 else:
-                    say(f"warning: {path} is a device, and is left out")
+                    say(f"warning: {member.name} is a device, and is left out")
     except tarfile.ReadError:
         if not reader.said:  # otherwise the text on stderr is a better explanation
             raise MeshswarmError("the node did not send a tar archive") from None
@@ -104,7 +103,8 @@ def pack(source: Path, name: str, writer: Writer) -> int:
     def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
         nonlocal count
         count += not member.isdir()
-        return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+        member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+        return member
 
     try:
         with tarfile.open(fileobj=writer, mode="w|", bufsize=BUFFER_BYTES) as archive:
