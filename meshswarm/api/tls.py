@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 from meshswarm.api.backend import Backend
 from meshswarm.errors import Invalid
+from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.api")
@@ -41,7 +42,7 @@ class Tls:
         if address not in self._made or self._made[address][0] != period:
             hosts = [address.partition("%")[0], *names_of(settings)]
             pem = authority.for_server(settings.me.name, hosts, now)
-            with open(os.memfd_create("key"), "wb", buffering=0) as file:  # noqa: ASYNC230
+            with open(memfd_create("key"), "wb", buffering=0) as file:  # noqa: ASYNC230
                 file.write(pem)  # `ssl` reads only files, and this one is in memory
                 context = _context(authority.pem, f"/proc/self/fd/{file.fileno()}", None)
             if len(self._made) >= MAX_ADDRESSES:

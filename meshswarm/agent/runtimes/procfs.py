@@ -10,6 +10,8 @@ from pathlib import Path
 
 from attrs import frozen
 
+from meshswarm.formats.linux_calls import pidfd_open, pidfd_send_signal
+
 PROC = Path("/proc")
 TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -44,7 +46,7 @@ def boot_id() -> str:
 def open_pidfd(mark: Mark) -> int | None:
     """Return a descriptor that becomes readable when the process ends; None if it has ended."""
     try:
-        pidfd = os.pidfd_open(mark.pid)
+        pidfd = pidfd_open(mark.pid)
     except ProcessLookupError:
         return None
     if mark_of(mark.pid) != mark:
@@ -59,7 +61,7 @@ def send(mark: Mark, number: int) -> bool:
     if pidfd is None:
         return False
     try:
-        signal.pidfd_send_signal(pidfd, number)
+        pidfd_send_signal(pidfd, number)
     except ProcessLookupError:
         return False
     finally:

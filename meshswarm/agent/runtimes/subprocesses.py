@@ -12,6 +12,7 @@ from meshswarm.agent.runtimes.interface import MAX_EXEC_OUTPUT, Executed
 from meshswarm.agent.runtimes.process.fork_client import Spawner
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.process.task_dir import life_of
+from meshswarm.formats.linux_calls import pidfd_open
 
 TIMED_OUT = 124
 """The exit code of a command that was killed because it took too long, as with `timeout`."""
@@ -111,7 +112,7 @@ def watch_end(process: "subprocess.Popen[bytes]") -> "asyncio.Future[None]":
     """
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[None] = loop.create_future()
-    pidfd = os.pidfd_open(process.pid)
+    pidfd = pidfd_open(process.pid)
 
     def reap() -> None:
         loop.remove_reader(pidfd)

@@ -22,6 +22,7 @@ from meshswarm.cli.dev.dashboard import forwarding
 from meshswarm.cli.dev.hosts import end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.terminal.messages import say
+from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count
 
 STOP_S = 1.5
@@ -77,7 +78,7 @@ class Supervisor:
                 env=_environment(),
             )
         processes.note(node.mark, process.pid)
-        child = Child(process, os.pidfd_open(process.pid))
+        child = Child(process, pidfd_open(process.pid))
         self._children[node.name] = child
         asyncio.get_running_loop().add_reader(child.pidfd, partial(self._ended, node, child))
 

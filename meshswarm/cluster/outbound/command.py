@@ -7,6 +7,8 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 
+from meshswarm.formats.linux_calls import memfd_create
+
 PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_proxy")
 """The variables that the command gets from the node."""
 
@@ -67,7 +69,7 @@ async def run(
 
 def _start(words: Sequence[str], body: bytes, stdout: int) -> "subprocess.Popen[bytes]":
     """Start the command. asyncio's own start would leave its children behind if cancelled."""
-    with open(os.memfd_create("alert"), "w+b") as message:
+    with open(memfd_create("alert"), "w+b") as message:
         message.write(body)
         message.seek(0)
         return subprocess.Popen(

@@ -27,6 +27,7 @@ import sys
 sys.path.append(__file__.rsplit("/", 5)[0])  # `-I` leaves us only the standard library
 
 from meshswarm.agent.runtimes.process.launch_steps import become, execute, find
+from meshswarm.formats.linux_calls import pidfd_open
 
 TYPE_CHECKING = False  # type checkers know the name; `typing` itself costs 5 ms
 if TYPE_CHECKING:
@@ -164,7 +165,7 @@ def oom_kills() -> "int | None":
 def await_end(command: int, life: int) -> None:
     """Wait until the command ends; kill its process group if the reader of its events is gone."""
     poll = select.poll()
-    poll.register(os.pidfd_open(command), select.POLLIN)
+    poll.register(pidfd_open(command), select.POLLIN)
     poll.register(life, 0)  # reports when the other end is closed
     if any(descriptor == life for descriptor, _ in poll.poll()):
         os.killpg(0, signal.SIGKILL)

@@ -15,6 +15,7 @@ from attrs import frozen
 
 from meshswarm.agent.devices import variables_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.service import TaskSpec
@@ -53,7 +54,7 @@ class Launch:
 
         The file is only in memory, because the environment may contain secrets. Raises OSError.
         """
-        descriptor = os.memfd_create("launch")
+        descriptor = memfd_create("launch")
         try:
             with open(descriptor, "wb", closefd=False) as file:
                 file.write(json.dumps(self.as_json()).encode())

@@ -22,6 +22,7 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import Piece, RuntimeFailure, Stream
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.subprocesses import watch_end
+from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.model.pipe import PIECE_BYTES, PipeKind, PipeRequest, WindowSize
 from meshswarm.model.task import Reason
 
@@ -53,7 +54,7 @@ def _started(launch: Launch, request: PipeRequest, ours: contextlib.ExitStack) -
     """Start `exec_helper`. `ours` later closes this side's descriptors."""
     has_input = request.has_input or request.kind is PipeKind.WRITE
     with contextlib.ExitStack() as theirs:
-        request_file = _open(theirs, os.memfd_create("pipe"))
+        request_file = _open(theirs, memfd_create("pipe"))
         words = {
             "kind": request.kind.value,
             "path": request.path,

@@ -1,0 +1,42 @@
+"""Make three calls of Linux that the Pythons of uv and conda lack. Each raises `OSError`.
+
+Those Pythons are built for older systems. Where a function is missing, the C library is called.
+The fork server loads this module, so it imports little.
+"""
+
+import os
+import signal
+
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+"""The numbers of the system calls, which are the same on x86-64 and aarch64."""
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that becomes readable when the process ends."""
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _call("syscall", _PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, number: int) -> None:
+    """Send a signal to the process of this descriptor."""
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(pidfd, number)
+    else:
+        _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory. Other programs do not inherit it."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    return _call("memfd_create", name.encode(), 1)  # MFD_CLOEXEC
+
+
+def _call(function: str, *arguments: int | bytes | None) -> int:
+    import ctypes
+
+    result: int = ctypes.CDLL(None, use_errno=True)[function](*arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
