@@ -29,6 +29,8 @@ THREAD_MS = 1
 MAX_FINAL_CALLBACKS = 100_000
 """The number of callbacks that run at most while the tasks of a dead process are cancelled."""
 
+_ONE_CURRENT_TASK = sys.version_info >= (3, 14)
+
 
 class Died(SystemExit):
     """Raised by `EventLoop.begin_io` to end a process in the middle of its work.
@@ -103,7 +105,7 @@ class Clock:
     def run_until(self, until_ms: int) -> None:
         """Run all callbacks that are due up to `until_ms`, and set the clock to that time."""
         due, due_now = self._due, self.due_now
-        hooks, outer = sys.get_asyncgen_hooks(), events._get_running_loop()
+        hooks, come_back = sys.get_asyncgen_hooks(), _leave_running_loop(None)
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self._finish_generator)
         try:
             while True:
@@ -120,7 +122,7 @@ class Clock:
                     self._carry_out(handle)
         finally:
             self._running = None
-            events._set_running_loop(outer)
+            come_back()
             sys.set_asyncgen_hooks(*hooks)
         self.now_ms = until_ms
 
@@ -158,18 +160,36 @@ class Clock:
     @contextmanager
     def within(self, loop: "EventLoop") -> Iterator[None]:
         """Run the block as part of this process, then continue as the process that ran before."""
-        before, outer = self._running, events._get_running_loop()
+        before, come_back = self._running, _leave_running_loop(loop)
         self.enter(loop)
         try:
             yield
         finally:
             self._running = before
-            events._set_running_loop(outer)
+            come_back()
 
     def _finish_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Close an async generator that was not read to its end, in the process that runs now."""
         if self._running is not None and not self._running.is_over:
             self._running.spawn(generator.aclose())
+
+
+def _leave_running_loop(successor: "EventLoop | None") -> Work:
+    """Let the tasks of another loop run in this thread, and return the function that comes back.
+
+    From Python 3.14 on, a thread has one current task for all its loops.
+    """
+    outer: Any = events._get_running_loop()
+    task = asyncio.current_task() if _ONE_CURRENT_TASK and outer not in (None, successor) else None
+    if task is not None:
+        asyncio._leave_task(outer, task)
+
+    def come_back() -> None:
+        events._set_running_loop(outer)
+        if task is not None:
+            asyncio._enter_task(outer, task)
+
+    return come_back
 
 
 _Loop: Any = asyncio.AbstractEventLoop

@@ -5,7 +5,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -212,7 +212,7 @@ async def forwarding(port: socket.socket, address: str) -> AsyncIterator[None]:
                 tasks.create_task(copy(reader, back), name="there")
                 tasks.create_task(copy(there, writer), name="back")
 
-    async with await asyncio.start_server(lead, sock=port):
+    with closing(await asyncio.start_server(lead, sock=port)):  # the connections stay open
         yield
 
 
