@@ -35,6 +35,7 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node import systemd
 from meshswarm.node.agent_features import add_agent_features
+from meshswarm.node.collector import IS_INCREMENTAL, collect_by_hand
 from meshswarm.node.datadir import DataDir
 from meshswarm.node.leader_features import leader_parts, serve_features
 from meshswarm.node.leave_request import LeaveRequests
@@ -161,8 +162,8 @@ async def _serve(
                 )
             agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
             works = _manager_parts(settings, manager, endpoint, agent, keys) if manager else {}
-            leaving = LeaveRequests(data_dir.path, agent.leave)
-            works |= {"agent": agent.run, "role": roles.run, "leaving": leaving.run}
+            works["leaving"] = LeaveRequests(data_dir.path, agent.leave).run
+            works |= {"agent": agent.run, "role": roles.run, "collector": collect_by_hand}
             running = [parts.create_task(work(), name=name) for name, work in works.items()]
             parts.create_task(_stop_when_fenced(fenced), name="fence")
             _start_collector()
@@ -193,13 +194,14 @@ def _fence_of(endpoint: Endpoint) -> asyncio.Future[Conflict]:
 
 
 def _start_collector() -> None:
-    """Turn the garbage collector on.
+    """Turn the garbage collector on, unless `collect_by_hand` runs it.
 
     It never checks the objects that exist now, because they live as long as the node.
     """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLD)
-    gc.enable()
+    if not IS_INCREMENTAL:
+        gc.enable()
 
 
 def _stop_on_signals(roles: RoleWatch) -> None:
