@@ -140,6 +140,9 @@ def version() -> None:
 
 def main(arguments: Sequence[str] | None = None, connect: Connect = connection.connect) -> int:
     """Run one command, and return its exit code. `connect` connects to the cluster."""
+    if os.name == "nt":
+        say("error: on Windows, meshswarm needs WSL: run `wsl --install`, and install it there")
+        return 1
     if sys.flags.optimize:
         say("error: python -O drops the assertions that keep data safe; run without it")
         return 2

@@ -50,10 +50,9 @@ def restore(
 
     Example: `meshswarm cluster restore monday.backup`
     """
-
+    place = place_of(name, config, data_dir, runtime)
     with opened(file) as data:
         reader, slices, view = read(data, passphrase_file, key_file)
-    place = place_of(name, config, data_dir, runtime)
     address = address_of(address, must_be_free=not no_start)
     cluster = reader.contents.cluster_name or "meshswarm"
     written = write_first(place, address, cluster)

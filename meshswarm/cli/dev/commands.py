@@ -12,6 +12,7 @@ from meshswarm.cli.dev import layout
 from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
 from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.processes import Pulse, noted, pulse
+from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
@@ -72,6 +73,7 @@ def dev(
 
     Example: `meshswarm dev --deploy compose.yml`
     """
+    require_linux()
     if ctx.invoked_subcommand is not None:
         return
     from meshswarm.cli.dev import run

@@ -16,6 +16,7 @@ from meshswarm.cli.doctor.finding import Finding, Level
 from meshswarm.cli.doctor.gather_cluster import gather_cluster
 from meshswarm.cli.doctor.gather_host import gather_host
 from meshswarm.cli.doctor.host_checks import check_host, of_error
+from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width
 from meshswarm.cli.terminal.tables import hanging
@@ -67,9 +68,10 @@ def doctor(
 def examine(options: Options, config: Path | None) -> list[Finding]:
     """Return the findings about the node of this host and about the cluster of the context.
 
-    Without either, return what a node would lack here.
+    Without either, return what a node would lack here. Only Linux hosts are checked.
     """
-
+    if config is not None:
+        require_linux()
     own = [] if os.geteuid() == 0 else [config_home() / SETTINGS.name]
     settings_file = config or next(filter(_is_there, [*own, SETTINGS]), None)
     if options.context is None and settings_file is not None:
@@ -80,9 +82,9 @@ def examine(options: Options, config: Path | None) -> list[Finding]:
         try:
             context = current().file
         except NotFound as error:
-            if choice() is not None or named_contexts():
+            if choice() is not None or named_contexts() or not runs_nodes():
                 findings.append(of_error("context", error))
-    if settings_file is not None or context is None:
+    if runs_nodes() and (settings_file is not None or context is None):
         findings += check_host(gather_host(settings_file, os.environ))
     if context is not None:
         is_dev = context.resolve() in dev_contexts()

@@ -81,8 +81,8 @@ def join(
 
     Example: `meshswarm node join msj1-AAAA...`
     """
-    asked = token_in(payload_of(token, JOIN_TOKEN))
     place = place_of(name, config, data_dir, runtime)
+    asked = token_in(payload_of(token, JOIN_TOKEN))
     _refuse_second_node(place)
     is_old_key = place.key.exists()
     pair = joining.own_keys(place.key)

@@ -63,6 +63,7 @@ def place_of(
     name: str | None, config: Path | None, data_dir: Path | None, runtimes: Sequence[str] | None
 ) -> Place:
     """Return the place of a new node, with this host's defaults."""
+    node_home.require_linux()
     kinds = [kind.value for kind in RuntimeKind]
     for runtime in runtimes or ():
         if runtime not in kinds:  # refused before a cluster lets this host in

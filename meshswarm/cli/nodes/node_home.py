@@ -1,19 +1,31 @@
 """Find the places of a node's files on this host, and the address at which others reach it."""
 
 import os
+import sys
 from collections.abc import Iterable
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from meshswarm.actions.user_folders import state_home
 from meshswarm.cli.contexts.files import config_home
-from meshswarm.errors import NotFound
+from meshswarm.errors import MeshswarmError, NotFound
 
 SYSTEM_FOLDER = Path("/etc/meshswarm")
 
 ROUTES = Path("/proc/net/route")
 
 PORT = 4747
+
+
+def runs_nodes() -> bool:
+    """Return whether nodes can run on this operating system."""
+    return sys.platform == "linux"
+
+
+def require_linux() -> None:
+    """Refuse a command that works with a node of this host, unless the host runs Linux."""
+    if not runs_nodes():
+        raise MeshswarmError("nodes need Linux: run this command on a Linux host")
 
 
 def folder() -> Path:
@@ -31,6 +43,7 @@ def settings_file(config: Path | None) -> Path:
 
     :raises NotFound: if none was named, and this host has none in the usual place.
     """
+    require_linux()
     file = config or folder() / "node.toml"
     if config is None and not file.exists():
         raise NotFound(

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.pools.container_hosts import ContainerHosts
 from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, Hosts, request_in
 from meshswarm.cli.terminal.messages import say
@@ -49,6 +50,7 @@ def dev(
     """
     from meshswarm.cli.pools.dev_hosts import DevHosts
 
+    require_linux()
     _serve(verb, DevHosts(data_dir))
 
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import stat
 import sys
 import termios
 import tty
@@ -77,13 +78,13 @@ async def typed(descriptor: int = 0) -> AsyncIterator[bytes]:
     A plain file is read only as fast as the caller takes its data.
     """
     loop = asyncio.get_running_loop()
+    # Files and /dev/null are always ready. epoll refuses them, and kqueue never reports their end.
+    mode = os.fstat(descriptor).st_mode
+    can_block = stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or os.isatty(descriptor)
     while True:
-        ready = asyncio.Event()
-        try:
+        if can_block:
+            ready = asyncio.Event()
             loop.add_reader(descriptor, ready.set)
-        except PermissionError:  # a plain file is always ready, and epoll refuses it
-            pass
-        else:
             try:
                 await ready.wait()
             finally:

@@ -1,5 +1,7 @@
 """This side's terminal: raw while it is borrowed, its size, and standard input as it comes."""
 
+import asyncio
+import errno
 import os
 import pty
 import signal
@@ -68,3 +70,15 @@ async def test_input_is_read_from_pipes_and_from_files(tmp_path: Path) -> None:
     pieces = [piece async for piece in terminal.typed(descriptor)]
     os.close(descriptor)
     assert [65_536, 34_464] == [len(piece) for piece in pieces]
+
+
+async def test_files_and_dev_null_are_read_without_the_selector(tmp_path, monkeypatch) -> None:
+    def as_kqueue(*_: object) -> None:
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    (tmp_path / "input").write_bytes(b"abc")
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_reader", as_kqueue)
+    for path, expected in ((tmp_path / "input", [b"abc"]), (os.devnull, [])):
+        descriptor = os.open(path, os.O_RDONLY)
+        assert expected == [piece async for piece in terminal.typed(descriptor)]
+        os.close(descriptor)
