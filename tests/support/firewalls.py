@@ -37,15 +37,15 @@ ct state established,related accept
 """
 
 
-def manual_lines(rig: Rig, host: str, first_words: str) -> str:
-    """Return the manual's block that begins with these words, for the subnet of the host."""
+def manual_lines(address: str, first_words: str) -> str:
+    """Return the manual's block that begins with these words, for the subnet of the address."""
     (block,) = re.findall(rf"^```\n({first_words} .*?)^```", MANUAL.read_text(), re.M | re.S)
-    return block.replace("10.0.0.0/24", str(IPv4Network((rig.address(host), 24), strict=False)))
+    return block.replace("10.0.0.0/24", str(IPv4Network((address, 24), strict=False)))
 
 
 def close_with_ufw(rig: Rig, host: str) -> None:
     """Enable ufw, which `test --hosts` has. Without it, load the same rules with iptables."""
-    lines = manual_lines(rig, host, "ufw allow")
+    lines = manual_lines(rig.address(host), "ufw allow")
     if shutil.which("ufw"):
         script = _UFW.format(lines)
         rig.run(host, "unshare", "--mount", "sh", "-ec", script, "sh", str(rig.scratch))
@@ -57,4 +57,4 @@ def close_with_ufw(rig: Rig, host: str) -> None:
 
 def close_with_nftables(rig: Rig, host: str) -> None:
     """Load a table of the operator's own."""
-    rig.run(host, "nft", _NFTABLES.format(manual_lines(rig, host, "ip saddr")))
+    rig.run(host, "nft", _NFTABLES.format(manual_lines(rig.address(host), "ip saddr")))

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from tests.support.docker_engine import IMAGE
+from tests.support.firewalls import manual_lines
 from tools.rig import answerer, debian, traffic
 from tools.rig.debian import PINS, CannotRun
 from tools.rig.vm import laptop
@@ -24,6 +25,7 @@ PATIENT_NODE = {
     "LIVENESS_DOWN_MS": 1_200_000,
     "LIVENESS_STORM_AFTER_MS": 1_200_000,
     "LIVENESS_RESTART_MS": 1_200_000,
+    "LIVENESS_REBOOT_MS": 1_200_000,
 }
 """Emulation is too slow for the defaults. With these, no timeout replaces a task during a run."""
 
@@ -39,6 +41,13 @@ def boot() -> None:
         expect(machine.run("stat --file-system --format %T /sys/fs/cgroup"), "cgroup2fs")
         machine.run("systemctl start docker")
     report(A.run("uname -sr; systemctl --version | sed -n 1p; docker --version; python3 -V"))
+
+
+def firewall() -> None:
+    """Enable ufw, with SSH and the lines of the manual."""
+    for machine in MACHINES:
+        lines = manual_lines(machine.address, "ufw allow")
+        machine.run(f"ufw allow 22/tcp\n{lines}ufw --force enable")
 
 
 def create() -> None:
@@ -118,8 +127,10 @@ def upgrade() -> None:
 
 
 def uninstall() -> None:
-    """Take everything away but the volume."""
+    """Remove the stacks, let the worker leave, and take everything away but the volume."""
     paths = "/opt/meshswarm /usr/local/bin/meshswarm /etc/systemd/system/meshswarm.service"
+    command("stack rm shop single")
+    B.run("meshswarm node leave")
     for machine in (B, A):
         machine.run("meshswarm uninstall --yes")
         left = (
@@ -137,7 +148,7 @@ def uninstall() -> None:
 STEPS: dict[str, Callable[[], None]] = {
     step.__name__.replace("_", "-"): step
     for step in (
-        *(boot, create, encrypted, root, deploy, backup),
+        *(boot, firewall, create, encrypted, root, deploy, backup),
         *(reboot_worker, reboot_manager, upgrade, uninstall),
     )
 }
@@ -183,7 +194,7 @@ def wheels() -> str:
 
 
 def _over_ssh() -> str:
-    return f"--yes --ssh-config {SSH_CONFIG} --wheels {wheels()}"
+    return f"--yes --timeout 15m --ssh-config {SSH_CONFIG} --wheels {wheels()}"
 
 
 def expect(found: object, wanted: object) -> None:
