@@ -105,7 +105,7 @@ def test_the_tools_are_installed_by_the_first_job_that_is_not_the_demo(tmp_path,
     monkeypatch.setattr(run, "STAMP", tmp_path / "stamp")
     monkeypatch.setattr(run, "DEV_STAMP", tmp_path / "dev-stamp")
     monkeypatch.setattr(run, "PYTHON", tmp_path)
-    monkeypatch.setattr(run, "install", lambda *arguments: installed.append(arguments[1]))
+    monkeypatch.setattr(run, "pip_install", lambda *arguments: installed.append(arguments[1]))
     monkeypatch.setattr(run, "compile_sources", lambda *_: None)
     monkeypatch.setattr(run.signal, "signal", lambda *_: None)
     monkeypatch.setattr(run, "demo", lambda _: 0)

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+CALLED_IN = Path.cwd()
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
 PINS = ROOT / "tools" / "requirements.txt"
@@ -84,7 +85,7 @@ def main(arguments: Sequence[str]) -> int:
         return 0 if name in ("-h", "--help", "help") else complain(f"no job `{name}`")
     os.chdir(ROOT)
     prepare()
-    if job is demo:
+    if job in (demo, install):
         compile_sources("meshswarm")
     else:
         add_dev_packages()
@@ -109,6 +110,13 @@ def demo(arguments: Sequence[str]) -> int:
     meshswarm = str(VENV / "bin" / "meshswarm")
     choose_demo_port()
     os.execv(meshswarm, [meshswarm, "dev", "--deploy", "config/demo/compose.yml", *arguments])
+
+
+def install(arguments: Sequence[str]) -> int:
+    """Install this tree on this host, as `meshswarm install` does; `install -h` has the options."""
+    meshswarm = str(VENV / "bin" / "meshswarm")
+    os.chdir(CALLED_IN)
+    os.execv(meshswarm, [meshswarm, "install", *arguments])
 
 
 def choose_demo_port() -> None:
@@ -258,13 +266,26 @@ def fuzz(arguments: Sequence[str]) -> int:
     """Feed garbage to what reads bytes: `fuzz TARGET --seconds N`; `fuzz -h` lists the targets."""
     probe = [str(PYTHON), "-c", "import atheris"]
     if subprocess.run(probe, check=False, capture_output=True).returncode != 0:
-        install("--requirement", str(FUZZ_PINS))
+        pip_install("--requirement", str(FUZZ_PINS))
     return run("-m", "tools.fuzz", *(arguments or ("-h",)))
 
 
 JOBS: dict[str, Callable[[Sequence[str]], int]] = {
     job.__name__: job
-    for job in (demo, test, check, fix, references, picture, screenshots, bench, sim, chaos, fuzz)
+    for job in (
+        demo,
+        install,
+        test,
+        check,
+        fix,
+        references,
+        picture,
+        screenshots,
+        bench,
+        sim,
+        chaos,
+        fuzz,
+    )
 }
 
 
@@ -378,8 +399,8 @@ def prepare() -> None:
     print("run: preparing .venv (once; a minute on a slow line)", file=sys.stderr, flush=True)
     if not PYTHON.exists():
         make_venv()
-    install("--requirement", str(PINS))
-    install("--no-deps", "--no-build-isolation", "--editable", str(ROOT))
+    pip_install("--requirement", str(PINS))
+    pip_install("--no-deps", "--no-build-isolation", "--editable", str(ROOT))
     STAMP.write_text(stamp)
 
 
@@ -389,7 +410,7 @@ def add_dev_packages() -> None:
     if DEV_STAMP.exists() and DEV_STAMP.read_text() == stamp:
         return
     print("run: adding the tools for tests and checks to .venv (once)", file=sys.stderr, flush=True)
-    install("--requirement", str(DEV_PINS), "--constraint", str(PINS))
+    pip_install("--requirement", str(DEV_PINS), "--constraint", str(PINS))
     DEV_STAMP.write_text(stamp)
 
 
@@ -414,7 +435,7 @@ def make_venv() -> None:
         sys.exit(complain(f"cannot make {VENV}: {error}", help_))
 
 
-def install(*arguments: str) -> None:
+def pip_install(*arguments: str) -> None:
     """Have pip install these; ends the program with pip's own words where it cannot."""
     pip = [str(PYTHON), "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
     if subprocess.run([*pip, *arguments], check=False).returncode != 0:

@@ -46,6 +46,8 @@ COMMANDS = {
     "exec": "meshswarm.cli.tasks.execute:exec_",
     "cp": "meshswarm.cli.tasks.copy:cp",
     "doctor": "meshswarm.cli.doctor.command:doctor",
+    "install": "meshswarm.cli.hosts.this_host:install",
+    "uninstall": "meshswarm.cli.hosts.this_host:uninstall",
     "help": "meshswarm.cli.manual:help_",
     "context": "meshswarm.cli.contexts.commands:app",
     "cluster": "meshswarm.cli.cluster.commands:app",
@@ -121,7 +123,7 @@ def root(
     """Run the services of Compose files on a cluster of hosts.
 
     Try meshswarm on this host with `meshswarm dev`. To set up a cluster of several hosts, begin
-    with `meshswarm cluster init`.
+    with `meshswarm cluster create`.
     """
     options = ctx.obj
     assert isinstance(options, Options), "`main` makes the options"

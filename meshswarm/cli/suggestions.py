@@ -48,7 +48,6 @@ ADVICE: Mapping[str, str] = {
     "network rm": "a network is removed after its last service: `meshswarm stack rm NAME`",
     "volume create": "volumes are made with the first task that uses them: `meshswarm deploy FILE`",
     "system": "meshswarm prune",
-    "node add": _ADD_NODE,
     "join": _ADD_NODE,
     "cluster join": _ADD_NODE,
 }

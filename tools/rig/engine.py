@@ -163,7 +163,7 @@ class Engine:
         environment = {**os.environ, "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE": "1"}
         with self.log.open("ab") as log:
             self._daemon = self._rig.spawn(
-                self.host, [*self._entering(), *command], log, environment=environment
+                self.host, [*self.entering(), *command], log, environment=environment
             )
 
     def kill(self) -> None:
@@ -218,9 +218,10 @@ class Engine:
         self._daemon = None
 
     def _inside(self, *command: str) -> None:
-        subprocess.run([*self._entering(), *command], check=True, capture_output=True)
+        subprocess.run([*self.entering(), *command], check=True, capture_output=True)
 
-    def _entering(self) -> Sequence[str]:
+    def entering(self) -> Sequence[str]:
+        """Return the words before a command that is to run in all namespaces of the host."""
         assert self._first is not None, "it was booted"
         process = f"/proc/{self._first.pid}/ns"
         kinds = [f"--{kind}={process}/{name}" for kind, name in NAMESPACE_FILES.items()]

@@ -14,6 +14,7 @@ from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.cluster.recover import recover
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.contexts.known_managers import doubt_managers
+from meshswarm.cli.hosts import commands as hosts
 from meshswarm.cli.nodes.joining import init
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say
@@ -35,8 +36,10 @@ from meshswarm.store.view import Table
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="Show the managers and their log; back up the cluster.",
+    help="Create, upgrade and back up the cluster; show its managers.",
 )
+app.command("create")(hosts.create)
+app.command("upgrade")(hosts.upgrade)
 app.command("init")(init)
 app.add_typer(join_tokens.app, name="token")
 app.command("lock")(lock.lock)

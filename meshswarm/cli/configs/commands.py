@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-import meshswarm
+from meshswarm.actions.hosts.layout import example_text
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.nodes.add_node import add_node
 from meshswarm.cli.nodes.new_cluster import nodes_on_hosts, write_cluster
@@ -105,15 +105,6 @@ def example(
     Example: `meshswarm config example meshswarm.service > /etc/systemd/system/meshswarm.service`
     """
     print(example_text(name.value), end="")
-
-
-def example_text(name: str) -> str:
-    """Return the text of an example file."""
-    package = Path(meshswarm.__file__).parent
-    source = package.parent / "config" / ("demo" if name == Example.STACK.value else "")
-    folders = (package / "examples", source)  # of an installed package, and of the source tree
-    file = next(file for folder in folders if (file := folder / name).is_file())
-    return file.read_text(encoding="utf-8")
 
 
 def _parse_node(text: str) -> tuple[str, str]:

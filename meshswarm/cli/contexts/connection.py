@@ -2,11 +2,11 @@
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from meshswarm.actions.user_folders import state_home
+from meshswarm.actions.user_folders import hosts_folder, state_home
 from meshswarm.cli.contexts.files import (
     SYSTEM,
     USER,
@@ -89,15 +89,25 @@ async def connect(named: Path | None) -> AsyncIterator["Client"]:
         for manager in context.managers
     ]
     pair, name = context.keys, context.client
-    managers = await present_managers(context.cluster.id, pair, name, managers)
-    async with connected(
-        pair,
-        name=name,
-        managers=managers,
-        on_wait=say,
-        addresses_file=state_home() / "addresses",
-    ) as client:
-        yield client
+    with _route_to(context.cluster.id) as route:
+        managers = await present_managers(context.cluster.id, pair, name, managers, route)
+        async with connected(
+            pair,
+            name=name,
+            managers=managers,
+            on_wait=say,
+            addresses_file=state_home() / "addresses",
+        ) as client:
+            yield client
+
+
+def _route_to(cluster_id: str) -> AbstractContextManager[Callable[[str], str]]:
+    """Return the way to the addresses of managers, which may be a tunnel through ssh."""
+    if not os.path.exists(hosts_folder() / cluster_id):
+        return nullcontext(str)
+    from meshswarm.actions.hosts.known import route_to
+
+    return route_to(cluster_id)
 
 
 def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:

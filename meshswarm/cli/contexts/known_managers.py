@@ -7,11 +7,11 @@ the others, and keeps the answer for some time. If no manager answers, the conte
 import asyncio
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.user_folders import state_home
 from meshswarm.client import connected
@@ -38,21 +38,32 @@ class Known:
 
 
 async def present_managers(
-    cluster_id: ClusterId, pair: KeyPair, name: str, managers: Sequence[Peer]
+    cluster_id: ClusterId,
+    pair: KeyPair,
+    name: str,
+    managers: Sequence[Peer],
+    route: Callable[[str], str] = str,
 ) -> list[Peer]:
-    """Return the present managers of the cluster. Those that the context names come first."""
+    """Return the present managers of the cluster. Those that the context names come first.
+
+    `route` turns the address of a manager into the one at which this machine reaches it.
+    """
+
+    def routed(peers: Iterable[Peer]) -> list[Peer]:
+        return [evolve(one, address=one.address and route(one.address)) for one in peers]
+
     file = state_home() / "managers" / cluster_id
     known = _load(file)
     if known is None or time.time_ns() - file.stat().st_mtime_ns > 1e9 * FRESH_S:
         first = managers if known is None else merged(managers, known)
-        asked = await _ask(pair, name, first)
+        asked = await _ask(pair, name, routed(first))
         # In its first moment, a restored manager still names the managers of its backup.
         if asked is None and (others := [one for one in managers if one not in first]):
-            asked = await _ask(pair, name, others)
+            asked = await _ask(pair, name, routed(others))
         if asked is not None:
             _save(file, asked)
             known = asked
-    return list(managers) if known is None else merged(managers, known)
+    return routed(managers if known is None else merged(managers, known))
 
 
 def doubt_managers() -> None:

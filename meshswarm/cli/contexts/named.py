@@ -25,7 +25,7 @@ def add(name: str, context: PortableContext) -> str:
     :raises Conflict: if the name belongs to another cluster or client.
     :raises MeshswarmError: if the files cannot be written.
     """
-    _check_name(name)
+    check_name(name)
     file, key_file = _files(name)
     text = context_text(context.cluster, context.client, key_file.name, context.managers)
     is_new = not file.exists()
@@ -77,11 +77,12 @@ def _files(name: str) -> tuple[Path, Path]:
     return named_folder() / f"{name}.toml", named_folder() / f"{name}.key"
 
 
-def _check_name(name: str) -> None:
+def check_name(name: str) -> None:
+    """Raise `Invalid` if no new context can have this name."""
     if name in (DEV, USER, SYSTEM) or name.endswith(".toml"):
         raise Invalid(
             f"`{name}` cannot be the name of a new context: it has a meaning already",
-            hint="choose another name with `--name`",
+            hint="choose another name",
         )
     try:
         ClusterSection(id=name, name=name)  # type: ignore[arg-type]

@@ -12,6 +12,7 @@ from meshswarm.answers import Answer
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.dev.processes import die_with_parent
+from meshswarm.cli.hosts import commands as hosts
 from meshswarm.cli.nodes import members
 from meshswarm.cli.nodes.joining import join
 from meshswarm.cli.nodes.node_home import settings_file
@@ -68,6 +69,7 @@ def start(
     raise typer.Exit(node.run(load_settings(settings_file(config), os.environ)))
 
 
+app.command("add")(hosts.add)
 app.command("join")(join)
 
 

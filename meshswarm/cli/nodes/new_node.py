@@ -64,18 +64,23 @@ def place_of(
 ) -> Place:
     """Return the place of a new node, with this host's defaults."""
     node_home.require_linux()
-    kinds = [kind.value for kind in RuntimeKind]
-    for runtime in runtimes or ():
-        if runtime not in kinds:  # refused before a cluster lets this host in
-            known = " or ".join(f"`{kind}`" for kind in kinds)
-            raise typer.BadParameter(f"{runtime!r} is not {known}", param_hint="--runtime")
     own = node_home.data_dir()
     return Place(
         name=name or socket.gethostname().partition(".")[0],
         config=config or node_home.folder() / "node.toml",
         data_dir=str(data_dir.absolute()) if data_dir is not None else own,
-        runtimes=tuple(runtimes or ()),
+        runtimes=checked_runtimes(runtimes),
     )
+
+
+def checked_runtimes(runtimes: Sequence[str] | None) -> tuple[str, ...]:
+    """Return the values of `--runtime`, or raise a usage error."""
+    kinds = [kind.value for kind in RuntimeKind]
+    for runtime in runtimes or ():
+        if runtime not in kinds:  # refused before a cluster lets this host in
+            known = " or ".join(f"`{kind}`" for kind in kinds)
+            raise typer.BadParameter(f"{runtime!r} is not {known}", param_hint="--runtime")
+    return tuple(runtimes or ())
 
 
 def address_of(address: str | None, towards: Sequence[str] = (), *, must_be_free: bool) -> str:

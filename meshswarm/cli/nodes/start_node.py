@@ -3,9 +3,9 @@
 import os
 import shlex
 import subprocess
-import sys
 from pathlib import Path
 
+from meshswarm.actions.hosts.layout import example_text, own_program, unit_text
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
 from meshswarm.settings import load_settings
@@ -27,6 +27,7 @@ def start_here(config: Path, *, no_start: bool) -> None:
     if no_start:
         say(f"Start the node with: {command}")
     elif SYSTEMD.is_dir() and os.geteuid() == 0:
+        say("Starting the service meshswarm, which waits for the network and for Docker ...")
         start_service(config, UNIT)
         say("The node runs as the service meshswarm: `systemctl status meshswarm`")
     else:
@@ -41,9 +42,7 @@ def start_service(config: Path, unit: Path) -> None:
 
     :raises MeshswarmError: if systemd refuses, or the unit cannot be written.
     """
-    from meshswarm.cli.configs.commands import example_text
-
-    text = unit_for(example_text("meshswarm.service"), config, Path(sys.argv[0]).absolute())
+    text = unit_text(example_text("meshswarm.service"), str(config.absolute()), own_program())
     try:
         unit.write_text(text, encoding="utf-8")
         for arguments in (["daemon-reload"], ["enable", "--now", unit.stem]):
@@ -61,9 +60,4 @@ def start_service(config: Path, unit: Path) -> None:
 def unit_for(example: str, config: Path, program: Path) -> str:
     """Return the example unit for this program and these settings, without the example's own
     instructions."""
-    started = f"{EXEC_START}{program} node start --config {config.absolute()}"
-    lines = [
-        started if line.startswith(EXEC_START) else line
-        for line in example[example.index("[Unit]") :].splitlines()
-    ]
-    return "\n".join(["# The node of this host.", *lines, ""])
+    return unit_text(example, str(config.absolute()), [str(program)])

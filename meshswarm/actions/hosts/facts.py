@@ -1,0 +1,211 @@
+"""Look at a host, without changing it."""
+
+import base64
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable
+from ipaddress import IPv4Address
+
+from attrs import frozen
+
+from meshswarm.actions.hosts.layout import (
+    CONFIG,
+    CREATING,
+    CURRENT,
+    DATA,
+    HOME,
+    LINK,
+    PORT,
+    RELEASES,
+    UNIT,
+)
+from meshswarm.actions.hosts.packages import PROGRAMS, PYTHONS
+from meshswarm.errors import Invalid
+
+SCRIPT = rf"""set +e
+has() {{ command -v "$1" >/dev/null; }}
+echo "hostname=$(uname -n)"; echo "kernel=$(uname -s)"; echo "machine=$(uname -m)"
+echo "bits=$(getconf LONG_BIT)"; echo "libc=$(getconf GNU_LIBC_VERSION)"
+(. /etc/os-release; echo "system=${{ID:-}} ${{VERSION_ID:-}}")
+has apt-get && has dpkg && echo installer=apt
+has dnf && echo installer=dnf
+[ -d /run/systemd/system ] && echo systemd=yes
+for one in python3 {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
+for one in {" ".join(PYTHONS)}; do
+    # The system's own comes first, because a service cannot count on a user's.
+    for file in /usr/bin/$one $(command -v $one); do
+        $file -I -c 'import sys, ssl, tomllib, venv
+print("python=%d.%d" % sys.version_info[:2], sys.executable)' && break 2
+    done
+done
+has python3 && python3 -I -c 'import sys; sys.version_info < (3, 11) and print("old_python=yes")'
+{{ has dockerd || [ -S /run/docker.sock ]; }} && echo docker=yes
+[ -S /run/docker.sock ] && echo docker_runs=yes
+has ufw && ufw status | grep -q '^Status: active' && echo firewall=ufw
+has firewall-cmd && firewall-cmd --state >/dev/null && echo firewall=firewalld
+if has ip; then
+    ip -o -4 route show default | sed -n 's/.* src \([0-9.]*\).*/address=\1/p'
+    ip -o -4 address show scope global | grep -Ev '^[0-9]+: (docker|br-|virbr|ms[-_a-z0-9])' |
+        sed -n 's/.* inet \([0-9.]*\).*/address=\1/p'
+else
+    for one in $(hostname -I); do echo address=$one; done
+fi
+grep -qs ':{PORT:04X} 0*:0000 0A' /proc/net/tcp /proc/net/tcp6 && echo port_taken=yes
+for one in {RELEASES}/*; do [ -e "$one/complete" ] && echo "release=$one"; done
+[ -e {HOME}/pyvenv.cfg ] && echo "handmade={HOME}"
+echo "current=$(readlink {CURRENT})"; echo "previous=$(readlink {HOME}/previous)"
+echo "link=$(readlink {LINK})"
+[ -e {CREATING} ] && echo creating=yes
+[ -e {DATA}/owner ] && echo has_data=yes
+config=
+if [ -e {UNIT} ]; then
+    echo "unit=$(base64 -w0 {UNIT})"
+    config=$(sed -n 's/^ExecStart=.* \(--config[ =]\|-c \)"\?\([^"]*\)"\?$/\2/p' {UNIT})
+    if systemctl is-active --quiet meshswarm; then
+        pid=$(systemctl show --property MainPID --value meshswarm)
+        echo "running=$(tr '\0' '\n' </proc/$pid/cmdline | sed -n '1s,/bin/[^/]*$,,p')"
+        echo active=yes
+    fi
+fi
+config=${{config:-{CONFIG}}}; echo "config=$config"
+[ -e "$config" ] && echo "settings=$(base64 -w0 "$config")"
+[ -e "${{config%.*}}.key" ] && echo has_key=yes
+true
+"""
+"""Prints a line `NAME=VALUE` for each fact."""
+
+
+@frozen(kw_only=True)
+class HostNode:
+    """The node that the settings of a host describe."""
+
+    name: str
+    cluster_id: str
+    cluster_name: str
+    public_key: bytes
+    address: str = ""
+
+
+@frozen(kw_only=True)
+class Facts:
+    """The state of a host. Releases are named by their folders, and are empty if there is none."""
+
+    hostname: str = ""
+    kernel: str = "Linux"
+    machine: str = "x86_64"
+    is_64_bit: bool = True
+    glibc: str = ""
+    system: str = ""
+    """`ID VERSION_ID` of os-release(5)."""
+    installer: str = ""
+    """`apt`, `dnf`, or empty for other systems."""
+    has_systemd: bool = True
+    programs: frozenset[str] = frozenset()
+    python: str = ""
+    """The path of a Python that is new enough."""
+    python_version: str = ""
+    has_old_python: bool = False
+    has_docker: bool = False
+    docker_runs: bool = False
+    firewall: str = ""
+    addresses: tuple[str, ...] = ()
+    """The host's IPv4 addresses, first the one at which ssh has reached it."""
+    is_port_taken: bool = False
+    releases: frozenset[str] = frozenset()
+    current: str = ""
+    previous: str = ""
+    running: str = ""
+    """The release from which the node runs."""
+    is_active: bool = False
+    link: str = ""
+    """The target of the command in /usr/local/bin."""
+    unit: str = ""
+    config: str = CONFIG
+    node: HostNode | None = None
+    has_key: bool = False
+    has_data: bool = False
+    is_creating: bool = False
+
+    @property
+    def node_name(self) -> str:
+        """Return the name that the host's node has, or would get."""
+        return self.node.name if self.node else self.hostname.partition(".")[0]
+
+
+def facts_in(output: str, ssh_address: str = "") -> Facts:
+    """Return the facts in the output of `SCRIPT`. Other lines, such as greetings, are skipped.
+
+    :raises Invalid: if the host has settings that cannot be read.
+    """
+    every: dict[str, list[str]] = defaultdict(list)
+    for line in output.splitlines():
+        name, _, value = line.partition("=")
+        every[name].append(value.strip())
+    one = defaultdict(str, {name: values[0] for name, values in every.items()})
+    python_version, _, python = one["python"].partition(" ")
+    return Facts(
+        hostname=one["hostname"],
+        kernel=one["kernel"],
+        machine=one["machine"],
+        is_64_bit=one["bits"] == "64",
+        glibc=one["libc"].removeprefix("glibc "),
+        system=one["system"],
+        installer=one["installer"],
+        has_systemd=bool(one["systemd"]),
+        programs=frozenset(every["program"]),
+        python=python,
+        python_version=python_version,
+        has_old_python=bool(one["old_python"]),
+        has_docker=bool(one["docker"]),
+        docker_runs=bool(one["docker_runs"]),
+        firewall=one["firewall"],
+        addresses=_usable([ssh_address, *every["address"]]),
+        is_port_taken=bool(one["port_taken"]),
+        releases=frozenset(every["release"]),
+        current=one["current"] or one["handmade"],
+        previous=one["previous"],
+        running=one["running"],
+        is_active=bool(one["active"]),
+        link=one["link"],
+        unit=_decoded(one["unit"]),
+        config=one["config"] or CONFIG,
+        node=_node_in(_decoded(one["settings"]), one["config"]) if every["settings"] else None,
+        has_key=bool(one["has_key"]),
+        has_data=bool(one["has_data"]),
+        is_creating=bool(one["creating"]),
+    )
+
+
+def _decoded(text: str) -> str:
+    return base64.b64decode(text).decode("utf-8", "replace")
+
+
+def _usable(addresses: Iterable[str]) -> tuple[str, ...]:
+    """Return the IPv4 addresses that other hosts may reach, each one once."""
+    usable = []
+    for text in dict.fromkeys(addresses):
+        try:
+            address = IPv4Address(text)
+        except ValueError:
+            continue
+        if not address.is_loopback and not address.is_link_local:
+            usable.append(text)
+    return tuple(usable)
+
+
+def _node_in(text: str, file: str) -> HostNode:
+    try:
+        settings = tomllib.loads(text)
+        name, cluster = settings["node"]["name"], settings["cluster"]
+        own = {row["name"]: row for row in settings["peers"]}[name]
+        return HostNode(
+            name=str(name),
+            cluster_id=str(cluster["id"]),
+            cluster_name=str(cluster.get("name", "meshswarm")),
+            public_key=str(own["public_key"]).encode(),
+            address=str(own.get("address", "")),
+        )
+    except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
+        raise Invalid(
+            f"{file} does not describe a node: {error!r}", hint="mend that file, or move it away"
+        ) from error

@@ -1,0 +1,124 @@
+"""Look at a host, and run the steps of a plan on it."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from shlex import join
+from typing import Protocol, TypeVar
+
+from attrs import frozen
+
+from meshswarm.actions.events import Tell, info
+from meshswarm.actions.hosts import facts as looking
+from meshswarm.actions.hosts.build import Wheels
+from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.shell import Passwords, Shell
+from meshswarm.actions.hosts.steps import Feed, Goal, Step
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, Invalid, MeshswarmError
+
+T = TypeVar("T")
+
+Planner = Callable[[Facts], Sequence[Step]]
+
+AGAIN = "mend that, and run the same command again: it continues where it stopped"
+
+_PROBE_S = 5
+
+_PROBE = f"""
+probe() {{
+    said=$(timeout {_PROBE_S} bash -c 'exec 3<>"/dev/tcp/$0/$1"' "${{1%:*}}" "${{1##*:}}" 2>&1) ||
+        case $said in *refused*) ;; *) return ;; esac
+    echo "$1"
+}}
+for one; do probe "$one" & done; wait
+"""
+"""Prints the addresses that answer. A refusal is an answer too, since no node listens yet."""
+
+
+class Ask(Protocol):
+    """Connects to the cluster, and returns the result of `work`."""
+
+    def __call__(self, work: Callable[[Client], Awaitable[T]], /) -> T:
+        """Run the work."""
+
+
+@frozen(kw_only=True)
+class Plan:
+    """The steps that a command would take, in words, by host."""
+
+    steps: Mapping[str, Sequence[str]]
+    warnings: Sequence[str] = ()
+
+
+@frozen(kw_only=True)
+class Job:
+    """The values that all hosts of one command share."""
+
+    goal: Goal
+    wheels: Wheels
+    tell: Tell
+
+
+class Host:
+    """A host with a root shell, and its latest facts."""
+
+    def __init__(self, shell: Shell, passwords: Passwords) -> None:
+        self.name = shell.name
+        self.shell = shell
+        # sudo would drop this variable. Its third word is the address that ssh has reached.
+        words = shell.run('echo "${SSH_CONNECTION:-- - - -}"', "log in").split()
+        self._ssh_address = words[-2]
+        shell.become_root(passwords)
+        self.facts = self._look()
+
+    def _look(self) -> Facts:
+        output = self.shell.run(looking.SCRIPT, "look at the host")
+        try:
+            return looking.facts_in(output, self._ssh_address)
+        except Invalid as error:
+            raise Invalid(error.message, where=self.name, hint=error.hint) from error
+
+    def reached(self, addresses: Iterable[str]) -> set[str]:
+        """Return those of these `HOST:PORT` that the host reaches."""
+        script = f"set +e -- {join(addresses)}\n{_PROBE}"
+        return set(self.shell.run(script, "try the addresses of the other hosts").split())
+
+    def carry_out(self, planner: Planner, job: Job, token: Callable[[], str] = str) -> None:
+        """Run the steps that the planner finds in the facts, and look at the host again.
+
+        :raises MeshswarmError: at the first step that fails.
+        """
+        steps = list(planner(self.facts))
+        while steps:
+            step = steps.pop(0)
+            job.tell(info(f"{self.name}: {step.words}"))
+            try:
+                self.shell.run(step.script, step.words, self._input(step, job, token))
+            except MeshswarmError as error:
+                error.hint = error.hint or AGAIN
+                raise
+            if step.changes_facts or not steps:
+                self.facts = self._look()
+            if step.changes_facts:
+                steps = list(planner(self.facts))
+                if steps and steps[0].changes_facts:
+                    raise MeshswarmError(
+                        f"programs are still missing after the attempt to {steps[0].words}",
+                        where=self.name,
+                        hint=AGAIN,
+                    )
+
+    def _input(self, step: Step, job: Job, token: Callable[[], str]) -> bytes:
+        if step.feed is Feed.WHEELS:
+            return job.wheels.archive_for(self.facts)
+        return token().encode() if step.feed is Feed.TOKEN else b""
+
+
+def refuse(reasons: Iterable[tuple[Host, str]]) -> None:
+    """Raise `Conflict` with all these reasons, if there are any."""
+    if details := [f"{host.name}: {reason}" for host, reason in reasons]:
+        raise Conflict("nothing was changed, because of these obstacles", details=details)
+
+
+def words_of(steps: Iterable[Step]) -> list[str]:
+    """Return the words of these steps."""
+    return [step.words for step in steps]

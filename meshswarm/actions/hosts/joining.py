@@ -1,0 +1,236 @@
+"""Begin a cluster on hosts, and add hosts to one."""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
+
+from attrs import frozen
+
+from meshswarm.actions.events import info
+from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts.health import Health, health_of, until_working
+from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, refuse, words_of
+from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
+from meshswarm.actions.hosts.steps import NewMember
+from meshswarm.client import Client
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.errors import Invalid, NotFound
+from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeRole
+from meshswarm.settings import PeerRow
+
+TOKEN_S = 900.0
+"""How long the token for one host is valid."""
+
+
+@frozen
+class Entry:
+    """Hosts that have passed all checks, each with its place in the cluster."""
+
+    members: Mapping[Host, NewMember]
+    plan: Plan
+
+
+def default_managers(hosts: int) -> int:
+    """Return the number of managers for a new cluster. Two would survive no more than one."""
+    return 3 if hosts >= 3 else 1
+
+
+def plan_cluster(
+    hosts: Sequence[Host],
+    job: Job,
+    *,
+    name: str,
+    managers: int,
+    addresses: Sequence[str],
+    runtimes: Sequence[str],
+    begun: Collection[str],
+) -> Entry:
+    """Check the hosts of a new cluster, of which the first `managers` become managers.
+
+    `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
+    has created: a first host with one of these is continued.
+
+    :raises Conflict: with all obstacles.
+    """
+    if not 1 <= managers <= len(hosts):
+        raise Invalid(f"{len(hosts)} hosts cannot have {managers} managers")
+    first = hosts[0].facts
+    is_own = first.node is not None and (first.is_creating or first.node.cluster_id in begun)
+    cluster_id = first.node.cluster_id if first.node and is_own else None
+    names = Counter(host.facts.node_name for host in hosts)
+    refuse(
+        (host, reason)
+        for host in hosts
+        for reason in (
+            *checks.against_entry(host.facts, job.goal, cluster_id, runtimes),
+            *_against_name(host, is_taken=names[host.facts.node_name] > 1),
+        )
+    )
+    possible = _possible_addresses(hosts, addresses)
+    everywhere = [one for each in possible.values() for one in each]
+    reached = {host: host.reached(everywhere) for host in hosts} if len(hosts) > 1 else {}
+    members, unreached = {}, []
+    for number, host in enumerate(hosts):
+        others = [found for other, found in reached.items() if other is not host]
+        good = [one for one in possible[host] if all(one in found for found in others)]
+        if not good and number < managers:  # workers only open connections
+            unreached.append(host)
+        members[host] = NewMember(
+            address=(good or possible[host])[0],
+            is_manager=number < managers,
+            runtimes=tuple(runtimes),
+            begins="" if number else name,
+        )
+    sources = [_ip_of(member.address) for member in members.values()]
+    refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
+    return _entry(members, job, sources)
+
+
+def plan_node(
+    host: Host,
+    job: Job,
+    ask: Ask,
+    *,
+    cluster_id: str,
+    is_manager: bool,
+    addresses: Sequence[str],
+    runtimes: Sequence[str],
+) -> Entry:
+    """Check one more host for a running cluster.
+
+    :raises Conflict: with all obstacles.
+    """
+    facts, health = host.facts, ask(health_of)
+    reasons = list(checks.against_entry(facts, job.goal, cluster_id, runtimes))
+    # A host with a key may have joined in an attempt that failed afterwards.
+    is_taken = not facts.has_key and facts.node_name in (m.name for m in health.members.values())
+    reasons += _against_name(host, is_taken=is_taken)
+    if not reasons and facts.node is not None and facts.node.public_key not in health.members:
+        reasons.append("its node was removed from the cluster: run `meshswarm uninstall` there")
+    managers = [one.address for one in health.members.values() if one.role is MemberRole.MANAGER]
+    reached = host.reached(managers)
+    if not reached:
+        reasons.append(f"it reaches no manager: open {', '.join(managers)} to it")
+    refuse((host, reason) for reason in reasons)
+    own = _possible_addresses([host], addresses, health)[host]
+    member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes))
+    sources = [_ip_of(one.address) for one in health.members.values() if one.address]
+    return _entry({host: member}, job, sources)
+
+
+def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
+    name, mend = host.facts.node_name, "`hostnamectl set-hostname NAME` changes it"
+    if is_taken:
+        yield f"another host has the name {name} too: {mend}"
+    try:
+        PeerRow(name=name, public_key=b"0" * 40, role=NodeRole.WORKER)
+    except ValueError as error:
+        yield f"its name is not valid for a node ({error}): {mend}"
+
+
+def _possible_addresses(
+    hosts: Sequence[Host], named: Sequence[str], health: Health | None = None
+) -> dict[Host, list[str]]:
+    """Return the `HOST:PORT` that each host could have, the best one first."""
+    if named and len(named) != len(hosts):
+        raise Invalid("give `--address` once for each host, in their order, or not at all")
+    found = checks.candidates({host.name: host.facts for host in hosts})
+    used = [_ip_of(one.address) for one in health.members.values()] if health else []
+    possible = {}
+    for number, host in enumerate(hosts):
+        # An address that begins like those of the members is most likely in their network.
+        own = sorted(found[host.name], key=lambda one: -_likeness(one, used))
+        if host.facts.node is not None and host.facts.node.address:
+            own = [host.facts.node.address]
+        elif named:
+            own = [named[number]]
+        possible[host] = [one if ":" in one else f"{one}:{PORT}" for one in own]
+    reason = "it has no IPv4 address of its own: name one with `--address`"
+    refuse((host, reason) for host in hosts if not possible[host])
+    return possible
+
+
+def _likeness(address: str, others: Sequence[str]) -> int:
+    """Return how many leading numbers the address shares with the most similar other one."""
+    own = address.split(".")
+    shared = (n for one in others for n in range(4) if one.split(".")[:n] == own[:n])
+    return max(shared, default=0)
+
+
+def _ip_of(address: str) -> str:
+    return address.rpartition(":")[0]
+
+
+def _not_reached(host: Host, addresses: Sequence[str], sources: Sequence[str]) -> str:
+    reason = f"the other hosts do not reach it at {' or '.join(addresses)}"
+    if not host.facts.firewall:
+        return f"{reason}: open that port, or name other addresses with `--address`"
+    return f"{reason}, and {_firewall_advice(host, sources)}"
+
+
+def _firewall_advice(host: Host, sources: Sequence[str]) -> str:
+    others = [one for one in sources if one not in host.facts.addresses]
+    lines = checks.firewall_lines(host.facts.firewall, others)
+    return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines])
+
+
+def _entry(members: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -> Entry:
+    planned = {
+        host.name: words_of(steps.enter(host.facts, job.goal, member))
+        for host, member in members.items()
+    }
+    warnings = [
+        f"{host.name}: {_firewall_advice(host, sources)}" for host in members if host.facts.firewall
+    ]
+    return Entry(members, Plan(steps=planned, warnings=warnings))
+
+
+def begin(entry: Entry, job: Job) -> str:
+    """Install the build on all hosts, start the first node, and return its context as a line.
+
+    Call `end_beginning` once the context is saved.
+    """
+    for host in entry.members:
+        if not host.facts.is_active:
+            host.carry_out(partial(steps.prepare, goal=job.goal), job)
+    first, member = next(iter(entry.members.items()))
+    first.carry_out(partial(steps.enter, goal=job.goal, member=member), job)
+    script = f"{PROGRAM} context show {SETTINGS}/client.toml --line"
+    return first.shell.run(script, "read the context of the cluster").split()[-1]
+
+
+def end_beginning(entry: Entry) -> None:
+    """Let nobody else take the cluster for one whose creation was interrupted."""
+    next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
+
+
+def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
+    """Give the host a node of the cluster, and start it."""
+
+    async def new_token(client: Client) -> str:
+        managers = [
+            Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
+            for m in await client.managers()
+        ]
+        token = JoinToken.new(managers)
+        role = NodeRole.MANAGER if member.is_manager else NodeRole.WORKER
+        await client.propose(token.command(role, uses=1, lifetime_s=TOKEN_S))
+        return token.line()
+
+    host.carry_out(partial(steps.enter, goal=job.goal, member=member), job, lambda: ask(new_token))
+
+
+def await_node(host: Host, job: Job, ask: Ask, timeout_s: float) -> None:
+    """Wait until the host's node works."""
+    node = host.facts.node
+    joined = ask(health_of).members.get(node.public_key) if node else None
+    if joined is None:
+        raise NotFound(
+            "the host's node is no member of the cluster",
+            where=host.name,
+            hint="if it was removed, run `meshswarm uninstall` there, and add it again",
+        )
+    ask(lambda client: until_working(client, joined, None, timeout_s=timeout_s))
+    job.tell(info(f"{host.name}: {joined.name} is ready"))

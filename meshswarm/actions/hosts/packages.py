@@ -1,0 +1,45 @@
+"""List the programs that a host needs, with their packages on the systems that we know."""
+
+from attrs import frozen
+
+
+@frozen
+class Program:
+    """A program, and the names of its package for apt and for dnf."""
+
+    name: str
+    apt: str
+    dnf: str
+
+
+PROGRAMS = (
+    Program("nft", apt="nftables", dnf="nftables"),
+    Program("ip", apt="iproute2", dnf="iproute"),
+    Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
+    Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
+    Program("tar", apt="tar", dnf="tar"),
+)
+
+PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
+"""The first of these that is new enough is used."""
+
+
+def python_package(installer: str, system: str, has_older: bool) -> str | None:
+    """Return the package with Python 3.11 or newer, or None if the system has none.
+
+    `system` is `ID VERSION_ID` of os-release(5), and `has_older` says that `python3` is too old.
+    """
+    if installer == "dnf":
+        version = system.partition(" ")[2]
+        is_old = has_older or version.partition(".")[0] in ("8", "9", "2023")
+        return "python3.12" if is_old else "python3"
+    if system == "ubuntu 22.04":
+        return "python3.11"
+    return "python3" if installer and not has_older else None
+
+
+def docker_package(installer: str, system: str) -> str | None:
+    """Return the distribution's own package of Docker. RHEL and its rebuilds have none."""
+    if installer == "apt":
+        return "docker.io"
+    return {"fedora": "moby-engine", "amzn": "docker"}.get(system.partition(" ")[0])

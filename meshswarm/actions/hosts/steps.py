@@ -1,0 +1,245 @@
+"""Plan the steps that bring a host from its facts to a goal. Each step can be repeated."""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from shlex import join, quote
+
+from attrs import frozen
+
+from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.layout import (
+    CREATING,
+    CURRENT,
+    GO_BACK,
+    HOME,
+    LINK,
+    PROGRAM,
+    RELEASES,
+    UNIT,
+    unit_text,
+)
+from meshswarm.actions.hosts.packages import PROGRAMS, docker_package, python_package
+
+
+class Feed(Enum):
+    """The input of a step, which is made only when the step runs."""
+
+    NOTHING = auto()
+    WHEELS = auto()
+    TOKEN = auto()
+
+
+@frozen
+class Step:
+    """A script for root, with words for the user that continue "cannot ..."."""
+
+    words: str
+    script: str
+    feed: Feed = Feed.NOTHING
+    changes_facts: bool = False
+    """Whether the following steps must be planned again after this one."""
+
+
+@frozen(kw_only=True)
+class Goal:
+    """The software that hosts are to have."""
+
+    build: str
+    """The name of the build."""
+    unit: str
+    """The text of the build's example unit."""
+    docker: bool = False
+    """Whether to install and start Docker where it is missing."""
+
+    def release_on(self, facts: Facts) -> str:
+        """Return the build's folder. A host that gets another Python needs another one."""
+        return f"{RELEASES}/{self.build}-py{facts.python_version}"
+
+    def unit_on(self, facts: Facts) -> str:
+        """Return the unit for this host, which keeps the path of its settings."""
+        return unit_text(self.unit, facts.config, [PROGRAM])
+
+
+_FUNCTIONS = """
+point() { ln -sfn "$2" "$1.new"; mv -T "$1.new" "$1"; }
+write() { printf %s "$2" >"$1.new"; sync "$1.new"; mv "$1.new" "$1"; }
+start() {
+    systemctl "$1" meshswarm && return
+    journalctl --unit meshswarm --lines 8 --output cat --no-pager >&2
+    return 1
+}
+"""
+"""`point LINK TARGET` and `write FILE TEXT` are atomic."""
+
+_GO_BACK = f"""#!/bin/sh
+# Return this host to the release that it ran before the last upgrade.
+set -eu
+ln -sfn "$(readlink {HOME}/previous)" {CURRENT}.new
+mv -T {CURRENT}.new {CURRENT}
+if [ -e {HOME}/previous.service ]; then
+    cp {HOME}/previous.service {UNIT}
+    systemctl daemon-reload
+    systemctl restart meshswarm
+fi
+"""
+
+_APT = "DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l apt-get -q -o DPkg::Lock::Timeout=300"
+
+
+def missing_packages(facts: Facts) -> list[str]:
+    """Return the packages that the host lacks, by Debian's names on systems that we do not know."""
+    lacking = [one for one in PROGRAMS if one.name not in facts.programs]
+    names = [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
+    python = python_package(facts.installer, facts.system, facts.has_old_python)
+    return names if facts.python or python is None else [python, *names]
+
+
+def prepare(facts: Facts, goal: Goal) -> list[Step]:
+    """Return the steps that put packages and the build on the host. They touch no running node."""
+    steps = []
+    if facts.installer and (names := missing_packages(facts)):
+        # What wireguard-tools recommends on Debian is a kernel.
+        script = _install(facts, names, "--no-install-recommends")
+        steps.append(Step(f"install the packages {', '.join(names)}", script, changes_facts=True))
+    docker = docker_package(facts.installer, facts.system)
+    if goal.docker and docker and not facts.has_docker:
+        steps.append(Step(f"install the package {docker}", _install(facts, [docker])))
+    if goal.docker and not facts.docker_runs:
+        steps.append(Step("start Docker", "systemctl enable --now docker"))
+    if goal.release_on(facts) not in facts.releases:
+        words = f"install meshswarm {goal.build} in {RELEASES}"
+        steps.append(Step(words, _unpack(facts, goal.release_on(facts)), Feed.WHEELS))
+    return steps
+
+
+def _install(facts: Facts, names: Sequence[str], *apt_options: str) -> str:
+    if facts.installer == "dnf":
+        return f"dnf install --assumeyes {join(names)}"
+    return (
+        f"{_APT} update || echo 'apt-get update failed, so the present lists are used' >&2\n"
+        f"{_APT} install --yes {join([*apt_options, *names])}"
+    )
+
+
+def _unpack(facts: Facts, release: str) -> str:
+    """Return the script that makes a release from the archive of wheels on standard input."""
+    return f"""release={quote(release)}
+mkdir -p {RELEASES}
+exec 9<{RELEASES}; flock 9  # an interrupted attempt may still run
+[ -e "$release/complete" ] && exit
+rm -rf "$release"; mkdir -p "$release/wheels"
+tar -x --no-same-owner -C "$release/wheels"
+{quote(facts.python)} -I -m venv --without-pip "$release"
+pip=$(echo "$release"/wheels/pip-*.whl)
+PIP_CONFIG_FILE=/dev/null "$release/bin/python" -I "$pip/pip" --isolated install --quiet \\
+    --no-index --no-cache-dir --disable-pip-version-check "$release"/wheels/*.whl
+rm -r "$release/wheels"
+"$release/bin/meshswarm" version
+sync -f "$release"; touch "$release/complete"
+"""
+
+
+def switch(facts: Facts, goal: Goal) -> list[Step]:
+    """Return the steps that make the build the current release, and renew an installed unit."""
+    release, steps = goal.release_on(facts), []
+    if facts.current != release or facts.link != PROGRAM:
+        script = _keep(_way_back(facts, release)) + _point_to(release)
+        steps.append(Step(f"make it the current release, and link {LINK}", _FUNCTIONS + script))
+    if facts.unit and facts.unit != goal.unit_on(facts):
+        steps.append(Step(f"renew {UNIT}", _FUNCTIONS + _write_unit(facts, goal)))
+    return steps
+
+
+def _way_back(facts: Facts, release: str) -> str:
+    """Return the release to keep. One whose node does not run is only the last choice."""
+    stopped = facts.previous if facts.node else ""
+    kept = (facts.running, stopped, facts.current)
+    return next((one for one in kept if one and one != release), "")
+
+
+def _keep(previous: str) -> str:
+    if not previous:
+        return ""
+    return f"""if [ "$(readlink {HOME}/previous)" != {quote(previous)} ]; then
+    [ ! -e {UNIT} ] || cp {UNIT} {HOME}/previous.service
+    point {HOME}/previous {quote(previous)}
+fi
+write {GO_BACK} {quote(_GO_BACK)}; chmod +x {GO_BACK}
+"""
+
+
+def _point_to(release: str) -> str:
+    """Return the script that switches, and removes releases that nothing needs any more."""
+    return f"""point {CURRENT} {quote(release)}
+mkdir -p {LINK.rpartition("/")[0]}; point {LINK} {PROGRAM}
+is_needed() {{
+    [ "$1" = {quote(release)} ] || [ "$1" = "$(readlink {HOME}/previous)" ] ||
+        cat /proc/[0-9]*/cmdline 2>/dev/null | grep -a "$1/[b]in/python" >/dev/null
+}}
+for one in {RELEASES}/*; do is_needed "$one" || {{ rm -f "$one/complete"; rm -r "$one"; }}; done
+if [ -e {HOME}/pyvenv.cfg ] && ! is_needed {HOME}; then
+    (cd {HOME}; rm -rf bin include lib lib64 pyvenv.cfg)
+fi
+[ -e {HOME}/bin ] || point {HOME}/bin current/bin
+"""
+
+
+def _write_unit(facts: Facts, goal: Goal) -> str:
+    return f"write {UNIT} {quote(goal.unit_on(facts))}\nsystemctl daemon-reload\n"
+
+
+def restart(facts: Facts, goal: Goal) -> list[Step]:
+    """Return the step that restarts the node, unless it runs the build with its unit already."""
+    release = goal.release_on(facts)
+    if facts.running == release and facts.unit == goal.unit_on(facts):
+        return []
+    script = f"""systemctl daemon-reload; start restart
+pid=$(systemctl show --property MainPID --value meshswarm)
+grep -qaF {quote(f"{release}/bin/")} "/proc/$pid/cmdline" && exit
+echo 'the node runs another program: `systemctl cat meshswarm` shows which drop-in says so' >&2
+exit 1
+"""
+    return [Step("restart the node; its tasks keep running", _FUNCTIONS + script)]
+
+
+def install(facts: Facts, goal: Goal) -> list[Step]:
+    """Return all steps that install the build. A node that runs is restarted with it."""
+    return [
+        *prepare(facts, goal),
+        *switch(facts, goal),
+        *(restart(facts, goal) if facts.is_active else ()),
+    ]
+
+
+@frozen(kw_only=True)
+class NewMember:
+    """The place of a new node in its cluster."""
+
+    address: str
+    is_manager: bool
+    runtimes: tuple[str, ...] = ()
+    begins: str = ""
+    """The name of the cluster, if the node is its first one."""
+
+
+def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
+    """Return the steps that give the host a running node. Only an upgrade touches one that runs."""
+    if facts.is_active:
+        return []
+    steps = [*prepare(facts, goal), *switch(facts, goal)]
+    options = [
+        f"--name={facts.node_name}",
+        f"--address={member.address}",
+        f"--config={facts.config}",
+    ]
+    options += ["--no-start", *(f"--runtime={kind}" for kind in member.runtimes)]
+    where = f"as the {'manager' if member.is_manager else 'worker'} {facts.node_name}"
+    if facts.node is None and member.begins:
+        command = join([PROGRAM, "cluster", "init", f"--cluster={member.begins}", *options])
+        words = f"begin the cluster {member.begins} {where}, at {member.address}"
+        steps.append(Step(words, f"touch {CREATING}\n{command} >/dev/null"))
+    elif facts.node is None:
+        command = join([PROGRAM, "node", "join", *options, "-"])
+        steps.append(Step(f"join the cluster {where}, at {member.address}", command, Feed.TOKEN))
+    script = f"{_write_unit(facts, goal)}systemctl enable meshswarm\nstart start"
+    return [*steps, Step("start the node, now and at each boot", _FUNCTIONS + script)]

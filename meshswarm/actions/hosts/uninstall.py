@@ -1,0 +1,58 @@
+"""Plan the removal of meshswarm from a host. Volumes stay."""
+
+from collections.abc import Iterator
+from pathlib import PurePosixPath
+from shlex import join
+
+from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.layout import DATA, HOME, LINK, SETTINGS, UNIT
+from meshswarm.actions.hosts.steps import Step
+from meshswarm.formats.wording import listed
+from meshswarm.store.view import View
+
+BACKUPS = f"{DATA}/agent/volume-backups"
+
+_DELETE_STATE = f"""[ -d {DATA} ] || exit 0
+find {DATA}/ -xdev -mindepth 1 ! -path {DATA}/agent ! -path {BACKUPS} ! -path '{BACKUPS}/*' -delete
+rmdir {BACKUPS} {DATA}/agent {DATA} 2>/dev/null || true
+"""
+"""Backups of volumes stay, with the folders above them."""
+
+_TIDY = f"rm -rf /run/meshswarm; rmdir {SETTINGS} 2>/dev/null || true"
+
+
+def against_uninstall(name: str, view: View | None) -> Iterator[str]:
+    """Yield the harm that the removal of this member would do. `view` is None if the cluster cannot
+    be asked from this host."""
+    if view is None or any(node.name != name for node in view.nodes.values()):
+        yield f"{name} is a member of a cluster: `meshswarm node leave` moves its tasks away first"
+    elif names := sorted(service.spec.name for service in view.services.values()):
+        yield f"{name} is the last node, and still has {listed(names)}: remove them first"
+
+
+def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:
+    """Return the steps that remove the node and the program.
+
+    `clear` is the command that removes the node's containers, networks and rules. The settings go
+    after all that needs them, and the program last, so that the command can be run again.
+    """
+    steps = []
+    if facts.unit:
+        script = (
+            f"systemctl disable --now meshswarm\nrm -rf {UNIT}.d {UNIT}\nsystemctl daemon-reload"
+        )
+        steps.append(Step("stop the node, and remove its service", script))
+    if facts.node is not None:
+        steps.append(Step("remove the node's containers, networks and rules", clear))
+    # Another data directory may hold files that are not ours.
+    if data_dir == DATA and (facts.node is not None or facts.has_data):
+        steps.append(Step(f"delete the node's state in {DATA}", _DELETE_STATE))
+    if facts.node is not None or facts.has_key:
+        config = PurePosixPath(facts.config)
+        own = [config.with_suffix(".key"), *map(config.with_name, ("client.key", "client.toml"))]
+        script = f"rm -f {join(map(str, [*own, config]))}\n{_TIDY}"
+        steps.append(Step(f"delete the node's settings and keys in {config.parent}", script))
+    if facts.current or facts.releases:
+        unlink = f"rm -f {LINK}\n" if facts.link.startswith(f"{HOME}/") else ""
+        steps.append(Step(f"delete the program in {HOME}", f"{unlink}rm -rf {HOME}"))
+    return steps

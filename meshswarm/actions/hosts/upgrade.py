@@ -1,0 +1,115 @@
+"""Roll this build over the hosts of a cluster, one at a time."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from shlex import quote
+
+from meshswarm.actions.events import info
+from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.health import Health, health_of, until_working
+from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, refuse, words_of
+from meshswarm.actions.hosts.layout import GO_BACK
+from meshswarm.actions.hosts.steps import Goal, Step
+from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.model.member import Member, MemberRole
+
+STEADY_S = 3.0
+"""How long an upgraded node must work before the next one restarts."""
+
+
+def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
+    """Check the hosts, and return their steps in the order of the upgrade.
+
+    :raises Conflict: with all obstacles.
+    """
+    may_repair = any(not host.facts.is_active for host in hosts)
+    refuse(
+        (host, reason)
+        for host in hosts
+        for reason in _obstacles(host.facts, goal, health, may_repair)
+    )
+    planned = {
+        host.name: words_of([*steps.prepare(host.facts, goal), *_turn(host.facts, goal)])
+        for host in sorted(hosts, key=lambda host: _rank(host, health))
+    }
+    return Plan(steps=planned, warnings=list(_warnings(hosts, health)))
+
+
+def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> Iterator[str]:
+    member = health.members.get(facts.node.public_key) if facts.node else None
+    if member is None:
+        yield "it has no node of this cluster"
+        return
+    if not facts.unit:
+        yield "its node is not the service meshswarm: `meshswarm help upgrade` says what to do"
+    yield from checks.against_install(facts, goal)
+    # Nodes that do not work come first, and their upgrade may give the majority back.
+    if steps.restart(facts, goal) and not may_repair:
+        yield from filter(None, [health.against_restart(member.id)])
+
+
+def _warnings(hosts: Sequence[Host], health: Health) -> Iterator[str]:
+    named = {_member(host, health).id for host in hosts}
+    if left_out := sorted(one.name for one in health.members.values() if one.id not in named):
+        yield f"these nodes are left out, unless you name their hosts: {', '.join(left_out)}"
+    if health.leader is not None and len(health.leader.voters) < 3:
+        yield "with fewer than three managers, commands wait while a manager restarts"
+    if any(one.status is not None and one.status.unlock_key for one in health.answers):
+        yield "the cluster is locked: run `meshswarm cluster unlock` after each manager's restart"
+
+
+def _turn(facts: Facts, goal: Goal) -> list[Step]:
+    return [*steps.switch(facts, goal), *steps.restart(facts, goal)]
+
+
+def _member(host: Host, health: Health) -> Member:
+    member = health.members.get(host.facts.node.public_key) if host.facts.node else None
+    if member is None:
+        raise Conflict("the host's node has left the cluster", where=host.name)
+    return member
+
+
+def _rank(host: Host, health: Health) -> tuple[bool, bool, bool]:
+    """Order hosts: nodes that do not work, then workers, followers, and the leader."""
+    member = _member(host, health)
+    leads = health.leader is not None and health.leader.id == member.id
+    return health.trouble_of(member.id) is None, member.role is MemberRole.MANAGER, leads
+
+
+def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None:
+    """Put the build on all hosts, and then restart one node after the other.
+
+    :raises MeshswarmError: at the first failure, with the way back as its hint.
+    """
+    for host in hosts:
+        host.carry_out(partial(steps.prepare, goal=job.goal), job)
+    waiting, switched = list(hosts), list[Host]()
+    try:
+        while waiting:
+            health = ask(health_of)
+            host = min(waiting, key=partial(_rank, health=health))
+            waiting.remove(host)
+            member = _member(host, health)
+            restarts = bool(steps.restart(host.facts, job.goal))
+            if restarts and (reason := health.against_restart(member.id)):
+                raise Conflict(f"{member.name} is not upgraded: {reason}", where=host.name)
+            if restarts or host.facts.previous:
+                switched.append(host)
+            host.carry_out(partial(_turn, goal=job.goal), job)
+            before = health.view.nodes.get(member.id) if restarts else None
+            times = {"timeout_s": timeout_s, "steady_s": STEADY_S if restarts else 0.0}
+            ask(partial(until_working, member=member, before=before, **times))
+            job.tell(info(f"{host.name}: {member.name} works with {job.goal.build}"))
+    except MeshswarmError as error:
+        error.hint = way_back([host.name for host in switched])
+        raise
+
+
+def way_back(switched: Sequence[str]) -> str:
+    """Return what the user can do after a failure, when these hosts have the new release."""
+    again = "the upgrade has stopped, and the same command continues it"
+    if not switched:
+        return again
+    lines = [f"ssh -t {quote(name)} sudo {GO_BACK}" for name in reversed(switched)]
+    return "\n       ".join([f"{again}. To go back, run these one at a time:", *lines])

@@ -1,0 +1,1 @@
+"""`meshswarm install`, `uninstall`, `cluster create`, `cluster upgrade` and `node add`."""

@@ -1,0 +1,149 @@
+"""`meshswarm cluster create`, `node add` and `cluster upgrade`: change hosts over SSH."""
+
+from typing import Annotated
+
+import typer
+
+from meshswarm.cli.hosts.options import (
+    NODE_S,
+    Docker,
+    DryRun,
+    NodeTimeout,
+    SshConfig,
+    WheelFolder,
+    Yes,
+)
+from meshswarm.cli.nodes.new_node import checked_runtimes
+from meshswarm.cli.nodes.new_node_options import Address, Runtimes
+from meshswarm.cli.terminal.options import options_of
+
+
+def create(
+    ctx: typer.Context,
+    hosts: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="USER@HOST...", help="The hosts, as you name them to ssh; managers first."
+        ),
+    ],
+    cluster: Annotated[
+        str,
+        typer.Option("--cluster", metavar="NAME", help="The name of the cluster and its context."),
+    ] = "meshswarm",
+    managers: Annotated[
+        int | None,
+        typer.Option(
+            "--managers",
+            min=1,
+            max=9,
+            metavar="N",
+            help="How many of the hosts become managers.",
+            show_default="3, or 1 with fewer hosts",
+        ),
+    ] = None,
+    address: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--address",
+            metavar="HOST[:PORT]",
+            help="The address at which the others reach a host. Give one for each, in their order.",
+            show_default="found out",
+        ),
+    ] = None,
+    runtime: Runtimes = None,
+    docker: Docker = False,
+    wheels: WheelFolder = None,
+    ssh_config: SshConfig = None,
+    timeout: NodeTimeout = NODE_S,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Install meshswarm on hosts over SSH, and make a cluster of them.
+
+    The command checks the hosts and shows its plan first. After a failure, run it again. At its
+    end, commands on this machine use the new cluster.
+
+    Example: `meshswarm cluster create root@a root@b root@c --docker`
+    """
+    from meshswarm.cli.hosts.over_ssh import Choices, create_cluster
+
+    chosen = Choices(
+        wheels=wheels,
+        ssh_config=ssh_config,
+        timeout_s=timeout,
+        yes=yes,
+        dry_run=dry_run,
+        docker=docker,
+        runtimes=checked_runtimes(runtime),
+        addresses=address or (),
+    )
+    create_cluster(options_of(ctx, None), hosts, cluster, managers, chosen)
+
+
+def add(
+    ctx: typer.Context,
+    host: Annotated[
+        str, typer.Argument(metavar="USER@HOST", help="The host, as you name it to ssh.")
+    ],
+    manager: Annotated[
+        bool, typer.Option("--manager", help="Add the host as a manager, not as a worker.")
+    ] = False,
+    address: Address = None,
+    runtime: Runtimes = None,
+    docker: Docker = False,
+    wheels: WheelFolder = None,
+    ssh_config: SshConfig = None,
+    timeout: NodeTimeout = NODE_S,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Install meshswarm on a host over SSH, and let it join.
+
+    The command checks the host and shows its plan first. After a failure, run it again.
+
+    Example: `meshswarm node add root@d --docker`
+    """
+    from meshswarm.cli.hosts.over_ssh import Choices, add_node
+
+    chosen = Choices(
+        wheels=wheels,
+        ssh_config=ssh_config,
+        timeout_s=timeout,
+        yes=yes,
+        dry_run=dry_run,
+        docker=docker,
+        runtimes=checked_runtimes(runtime),
+        addresses=[address] if address else (),
+    )
+    add_node(options_of(ctx, None), host, manager, chosen)
+
+
+def upgrade(
+    ctx: typer.Context,
+    hosts: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[USER@HOST]...",
+            help="The hosts to upgrade, as you name them to ssh.",
+            show_default="all that this machine has created, added or upgraded",
+        ),
+    ] = None,
+    wheels: WheelFolder = None,
+    ssh_config: SshConfig = None,
+    timeout: NodeTimeout = NODE_S,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Roll this build over the hosts by SSH, one at a time.
+
+    Tasks keep running. Workers come first, and the leader last. The command stops at the first node
+    that does not work again, and prints the way back.
+
+    Example: `meshswarm cluster upgrade --dry-run`
+    """
+    from meshswarm.cli.hosts.over_ssh import Choices, upgrade_cluster
+
+    chosen = Choices(
+        wheels=wheels, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
+    )
+    upgrade_cluster(options_of(ctx, None), hosts or (), chosen)

@@ -1,0 +1,49 @@
+"""The options of the commands that change hosts."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshswarm.cli.terminal.options import Seconds, seconds_of
+
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Carry out the plan without asking.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")]
+Docker = Annotated[
+    bool, typer.Option("--docker", help="Install the distribution's Docker where there is none.")
+]
+WheelFolder = Annotated[
+    Path | None,
+    typer.Option(
+        "--wheels",
+        metavar="FOLDER",
+        exists=True,
+        file_okay=False,
+        resolve_path=True,
+        help="Take the wheels of the Python packages that meshswarm needs from this folder.",
+        show_default="from this machine's package index",
+    ),
+]
+SshConfig = Annotated[
+    Path | None,
+    typer.Option(
+        "--ssh-config",
+        metavar="FILE",
+        exists=True,
+        dir_okay=False,
+        resolve_path=True,
+        help="Let ssh read this file. Later commands for the cluster use it too.",
+        show_default="~/.ssh/config",
+    ),
+]
+NodeTimeout = Annotated[
+    float,
+    typer.Option(
+        "--timeout",
+        parser=seconds_of,
+        metavar="DURATION",
+        help="Stop if a node does not work this long after its start, such as 90s or 5m.",
+    ),
+]
+
+NODE_S = Seconds(180)

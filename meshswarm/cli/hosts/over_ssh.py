@@ -1,0 +1,134 @@
+"""Carry out `cluster create`, `node add` and `cluster upgrade`, and keep the user's context."""
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from pathlib import Path
+
+from attrs import evolve, frozen
+
+from meshswarm.actions.hosts import joining, known, upgrade
+from meshswarm.actions.hosts.health import health_of
+from meshswarm.actions.hosts.host import Host
+from meshswarm.cli.contexts import named
+from meshswarm.cli.contexts.connection import ask, cluster_used
+from meshswarm.cli.contexts.files import choose, named_contexts, named_folder
+from meshswarm.cli.contexts.known_managers import doubt_managers
+from meshswarm.cli.contexts.line import context_in, context_of
+from meshswarm.cli.hosts.dialogue import agree, new_job, opened
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Options
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.pasted_line import CONTEXT, decode
+from meshswarm.settings import ManagerRow
+
+
+@frozen(kw_only=True)
+class Choices:
+    """The options that these commands share."""
+
+    wheels: Path | None
+    ssh_config: Path | None
+    timeout_s: float
+    yes: bool
+    dry_run: bool
+    docker: bool = False
+    runtimes: Sequence[str] = ()
+    addresses: Sequence[str] = ()
+
+
+def create_cluster(
+    options: Options, destinations: Sequence[str], name: str, managers: int | None, chosen: Choices
+) -> None:
+    """Make a cluster of these hosts, and a context with its name."""
+    named.check_name(name)
+    file = named_contexts().get(name)
+    begun = [context_in(file).cluster.id] if file else []
+    job = new_job(chosen.wheels, docker=chosen.docker)
+    with opened(destinations, chosen.ssh_config) as hosts:
+        if begun and (hosts[0].facts.node is None or hosts[0].facts.node.cluster_id not in begun):
+            raise Conflict(
+                f"the context {name} exists already, and {hosts[0].name} is not in its cluster",
+                hint=f"choose another name with `--cluster`, or `meshswarm context rm {name}`",
+            )
+        entry = joining.plan_cluster(
+            hosts,
+            job,
+            name=name,
+            managers=managers or joining.default_managers(len(hosts)),
+            addresses=chosen.addresses,
+            runtimes=chosen.runtimes,
+            begun=begun,
+        )
+        if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
+            return
+        context = context_of(decode(CONTEXT, joining.begin(entry, job)))
+        named.add(name, context)
+        joining.end_beginning(entry)
+        asking = partial(ask, evolve(options, context=named_folder() / f"{name}.toml"))
+        for host, member in entry.members.items():
+            joining.enter(host, member, job, asking)
+            _remember(context.cluster.id, [host], chosen, is_manager=member.is_manager)
+            joining.await_node(host, job, asking, chosen.timeout_s)
+        rows = tuple(
+            ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
+            for one in asking(lambda client: client.managers())
+        )
+    named.add(name, evolve(context, managers=rows))
+    choose(name)
+    say(f"The cluster {name} runs, and commands on this machine use it: `meshswarm node ls`")
+
+
+def add_node(options: Options, destination: str, is_manager: bool, chosen: Choices) -> None:
+    """Add this host to the cluster that commands use."""
+    cluster_id, asking = cluster_used(options).id, partial(ask, options)
+    job = new_job(chosen.wheels, docker=chosen.docker)
+    with opened([destination], chosen.ssh_config or known.load(cluster_id).config) as (host,):
+        entry = joining.plan_node(
+            host,
+            job,
+            asking,
+            cluster_id=cluster_id,
+            is_manager=is_manager,
+            addresses=chosen.addresses,
+            runtimes=chosen.runtimes,
+        )
+        if agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
+            joining.enter(host, entry.members[host], job, asking)
+            _remember(cluster_id, [host], chosen, is_manager=is_manager)
+            joining.await_node(host, job, asking, chosen.timeout_s)
+
+
+def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choices) -> None:
+    """Upgrade these hosts, or else all known hosts, of the cluster that commands use."""
+    cluster_id, asking = cluster_used(options).id, partial(ask, options)
+    doubt_managers()
+    remembered, health = known.load(cluster_id), asking(health_of)
+    names = {member.name for member in health.members.values()}
+    destinations = destinations or [to for name, to in remembered.hosts.items() if name in names]
+    if not destinations:
+        raise NotFound(
+            "this machine does not know the hosts of the cluster",
+            hint="name them once: `meshswarm cluster upgrade USER@HOST...`",
+        )
+    job = new_job(chosen.wheels, docker=False)
+    with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
+        plan = upgrade.plan_upgrade(hosts, job.goal, health)
+        if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
+            _remember(cluster_id, hosts, chosen, is_manager=False)
+            upgrade.upgrade(hosts, job, asking, chosen.timeout_s)
+
+
+def _remember(cluster_id: str, hosts: Iterable[Host], chosen: Choices, *, is_manager: bool) -> None:
+    """Save how ssh reaches these hosts, and for new managers, whether that is the only way."""
+    before = known.load(cluster_id)
+    nodes = {host.name: host.facts.node for host in hosts if host.facts.node is not None}
+    is_hidden = is_manager and not known.is_reached(node.address for node in nodes.values())
+    if is_hidden and not before.needs_tunnel:
+        say("note: this machine does not reach the managers' port, so commands go through ssh")
+    now = known.KnownHosts(
+        hosts={**before.hosts, **{node.name: to for to, node in nodes.items()}},
+        ssh_config=str(chosen.ssh_config or before.ssh_config),
+        needs_tunnel=before.needs_tunnel or is_hidden,
+    )
+    known.save(cluster_id, now)
+    doubt_managers()

@@ -1,0 +1,198 @@
+"""From empty servers to a cluster, through an upgrade, and back to empty ones, over real sshd.
+
+The laptop reaches `b` and `c` only through `a`, and no manager's port. On `b` it logs in as a user
+whose sudo needs a password. The tests of this file build on each other.
+"""
+
+import io
+import json
+import platform
+import shutil
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from meshswarm.actions.hosts import facts
+from meshswarm.actions.hosts.build import Wheels, this_build
+from meshswarm.actions.hosts.layout import GO_BACK, UNIT
+from tests.rig.test_hosts import PORT, Visitors
+from tests.support.dev import eventually
+from tests.support.docker_engine import IMAGE
+from tests.support.released import ROOT
+from tests.support.ssh_hosts import LAPTOP, PASSWORD, Servers, servers
+
+pytestmark = pytest.mark.engines
+
+NAMES = ("a", "b", "c")
+
+STACK = f"""
+services:
+  web:
+    image: {IMAGE}
+    command: [sh, -c, "hostname > /tmp/index.html; exec httpd -f -h /tmp -p 80"]
+    stop_grace_period: 100ms
+    ports: ["{PORT}:80"]
+    deploy: {{replicas: 3}}
+"""
+
+APT_GET = """#!/bin/sh
+case "$*" in *install*conntrack*) ;; *) exit ;; esac
+[ -e /etc/mirror-is-up ] || { echo 'E: Failed to fetch conntrack' >&2; exit 100; }
+mv /usr/sbin/conntrack.away /usr/sbin/conntrack
+"""
+
+
+@pytest.fixture(scope="module")
+def wheels(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Return a folder with wheels from the package index, which no host of the rig reaches."""
+    folder = tmp_path_factory.mktemp("wheels")
+    here = facts.Facts(
+        machine=platform.machine(),
+        glibc=platform.libc_ver()[1],
+        python_version=platform.python_version().rpartition(".")[0],
+    )
+    archive = Wheels(this_build(), None).archive_for(here)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
+        opened.extractall(folder, filter="data")
+    return str(folder)
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[Servers]:
+    with servers(*NAMES) as made:
+        yield made
+
+
+def roles(hosts: Servers) -> dict[str, tuple[str, str]]:
+    rows = json.loads(hosts.run("node", "ls", "-o", "json"))
+    return {row["name"]: (row["role"].replace("leader", "manager"), row["state"]) for row in rows}
+
+
+def containers(hosts: Servers) -> dict[str, str]:
+    """Return when each container has started, by its id."""
+    found = {}
+    for engine in hosts.engines.values():
+        with engine.api() as api:
+            ids = [one["Id"] for one in api.containers(all=True)]
+        found |= {one["Id"]: one["State"]["StartedAt"] for one in engine.inspected(*ids)}
+    return found
+
+
+def running(hosts: Servers, name: str) -> str:
+    """Return the release from which the host's node runs."""
+    return facts.facts_in(hosts.on(name, facts.SCRIPT)).running
+
+
+def other_build(folder: Path, added: str) -> Path:
+    """Return a copy of this source tree with a further line in the node's code, and in its unit."""
+    for name in ("meshswarm", "config"):
+        shutil.copytree(ROOT / name, folder / name)
+    shutil.copy(ROOT / "pyproject.toml", folder)
+    for name, line in (
+        ("meshswarm/node/lifecycle.py", added),
+        ("config/meshswarm.service", "# new"),
+    ):
+        (folder / name).write_text(f"{(folder / name).read_text()}{line}\n")
+    return folder
+
+
+def test_create_continues_after_a_failure_and_leaves_a_context(hosts: Servers, wheels: str) -> None:
+    hide = "mv /usr/sbin/conntrack /usr/sbin/conntrack.away; cd /usr/local/sbin"
+    hosts.on("b", f'{hide}; printf %s "$1" > apt-get; chmod +x apt-get', APT_GET)
+    create = ("cluster", "create", "root@a", "anna@b", "--managers", "2", "--wheels", wheels)
+    create += ("--ssh-config", str(hosts.ssh_config))
+
+    unasked = hosts.try_(*create)
+    assert 3 == unasked.returncode, unasked.stderr
+    assert "install the packages conntrack" in unasked.stdout
+    assert f"as the manager b, at {hosts.rig.address('b')}:4747" in unasked.stdout
+    assert "" == hosts.on("a", "ls /opt")
+
+    failed = hosts.try_(*create, "--yes")
+    assert 1 == failed.returncode, failed.stderr
+    assert "E: Failed to fetch conntrack\n   at: anna@b" in failed.stderr
+
+    hosts.on("b", "touch /etc/mirror-is-up")
+    done = hosts.try_(*create, "--yes")
+    assert 0 == done.returncode, done.stderr
+    assert "root@a: install meshswarm" not in done.stderr
+    assert not any(secret in done.stdout + done.stderr for secret in (PASSWORD, "msj1", "msc1"))
+    assert dict.fromkeys("ab", ("manager", "ready")) == roles(hosts)
+    assert 2 == hosts.run(*create).count("nothing to do")
+
+
+def test_a_member_is_refused_for_another_cluster_and_for_uninstall(hosts: Servers) -> None:
+    config = ("--ssh-config", str(hosts.ssh_config))
+    other = hosts.try_("cluster", "create", "root@a", "--cluster", "other", "--yes", *config)
+    assert (6, True) == (other.returncode, "belongs to another cluster" in other.stderr)
+    removed = hosts.try_on("b", "meshswarm uninstall --yes")
+    assert (6, True) == (removed.returncode, "meshswarm node leave" in removed.stderr)
+
+
+def test_a_host_is_added_with_the_remembered_ssh_config(hosts: Servers, wheels: str) -> None:
+    hosts.run("node", "add", "root@c", "--manager", "--wheels", wheels, "--yes")
+    assert dict.fromkeys(NAMES, ("manager", "ready")) == roles(hosts)
+
+
+def test_an_upgrade_restarts_no_container_and_loses_no_request(
+    hosts: Servers, wheels: str, tmp_path: Path
+) -> None:
+    (tmp_path / "compose.yml").write_text(STACK)
+    hosts.run("deploy", "-f", str(tmp_path / "compose.yml"), "-p", "t")
+    hosts.on("c", f"mkdir {UNIT}.d; printf '[Service]\\nNice=1\\n' > {UNIT}.d/own.conf")
+    before, old = containers(hosts), running(hosts, "a")
+    addresses = [hosts.rig.address(name) for name in NAMES]
+    with hosts.rig.entered(LAPTOP), (early := Visitors(addresses, 1, 0.02)).visiting():
+        eventually(lambda: len(set(early.pages[-30:])) == 3)
+    tree = other_build(tmp_path / "tree", "# another build")
+
+    with hosts.rig.entered(LAPTOP), (visitors := Visitors(addresses, 1, 0.02)).visiting():
+        hosts.run("cluster", "upgrade", "--wheels", wheels, "--yes", tree=tree)
+
+    assert ([], 3) == (visitors.failed, len(set(visitors.pages))), f"of {len(visitors.pages)}"
+    assert (3, before) == (len(before), containers(hosts))
+    (new,) = {running(hosts, name) for name in NAMES}
+    assert (True, old) == (new != old, hosts.on("c", "readlink /opt/meshswarm/previous"))
+    assert hosts.on("c", "cat /run/systemd/loaded").endswith("# new\n\n[Service]\nNice=1")
+    assert 3 == hosts.run("cluster", "upgrade", tree=tree).count("nothing to do")
+
+
+@pytest.mark.long
+def test_an_upgrade_stops_at_a_node_that_fails_and_the_way_back_works(
+    hosts: Servers, wheels: str, tmp_path: Path
+) -> None:
+    old, before = running(hosts, "a"), containers(hosts)
+    tree = other_build(tmp_path, "raise SystemExit('this build is broken')")
+    failed = hosts.try_("cluster", "upgrade", "root@c", "--wheels", wheels, "--yes", tree=tree)
+    assert 1 == failed.returncode, failed.stderr
+    assert "this build is broken" in failed.stderr
+    assert failed.stderr.endswith(f"ssh -t root@c sudo {GO_BACK}\n")
+
+    refused = hosts.try_("cluster", "upgrade", "root@a", "--wheels", wheels, "--yes", tree=tree)
+    assert (6, True) == (refused.returncode, "would cost the majority" in refused.stderr)
+
+    hosts.on("c", GO_BACK)
+    eventually(lambda: roles(hosts) == dict.fromkeys(NAMES, ("manager", "ready")))
+    assert ({old}, before) == ({running(hosts, name) for name in NAMES}, containers(hosts))
+
+
+def test_uninstall_leaves_only_volumes(hosts: Servers) -> None:
+    for name in "bc":
+        with hosts.engines[name].api() as api:
+            api.create_volume("data", labels={"io.meshswarm.stack": "t"})
+    hosts.on("c", "meshswarm node leave")
+    ours = (
+        "/opt /etc/meshswarm /etc/systemd/system /var/lib/meshswarm /usr/local/bin /run/meshswarm"
+    )
+    for name, force in (("c", ""), ("b", "--force")):
+        assert "Volumes stay" in hosts.on(name, f"meshswarm uninstall --yes {force} 2>&1")
+        assert "" == hosts.on(name, f"find {ours} -path '*meshswarm*' 2>/dev/null; true")
+        left = "ip -o link; ip rule; nft list tables; cat /proc/[0-9]*/cmdline | tr '\\0' ' '"
+        assert "" == hosts.on(
+            name, f"({left}) | grep -aE 'm[s](wire|br|vx|wg)|[m]eshswarm[./ ]'; true"
+        )
+        with hosts.engines[name].api() as api:
+            assert [] == api.containers(all=True)
+            assert ["data"] == [one["Name"] for one in api.volumes()["Volumes"]]
