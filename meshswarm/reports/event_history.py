@@ -267,7 +267,7 @@ def _service(service: Service, event: str, at_ms: int, message: str = "") -> Eve
 def service_past(view: View, service: Service) -> Iterator[Event]:
     """Yield the creation of a service, its kept revisions, and its last rollout."""
     yield _service(service, "created", service.created_at_ms)
-    for number, revision in view.revisions.get(service.id, {}).items():
+    for number, revision in sorted(view.revisions.get(service.id, {}).items()):
         if number > 1:
             yield _service(service, "changed", revision.created_at_ms, f"revision {number}")
     yield from _steps(view, service, 0)

@@ -239,3 +239,12 @@ def test_members_and_tokens_are_part_of_snapshots(members):
     members.do(PutJoinToken(token_id="t1", role=NodeRole.WORKER, digest=b"d"))
     members.do(PutClientKey(name="ci", public_key=key_of("ci")))
     assert decode_view(encode_view(members.view)) == members.view
+
+
+@pytest.mark.parametrize("other", ["m2", "m3", "w1"])
+def test_every_manager_stores_the_same_refusal_if_name_and_address_are_taken(members, other):
+    """The refusal becomes part of the state, so the order of a table must not choose it."""
+    for name, address, said in ((other, "m1", "m1 has the address"), ("m1", other, "named m1")):
+        twice = evolve(new("new"), name=name, address=f"{address}:4747")
+        outcome = commit(members.view, ImportMembers(members=(twice,)), at_ms=NOW_MS).outcome
+        assert said in repr(outcome)

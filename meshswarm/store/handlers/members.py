@@ -299,7 +299,7 @@ def _add(transaction: Transaction, new: NewMember) -> Member:
         raise Conflict(f"this key belongs to {known.name} already")
     if len(view.members) >= MAX_MEMBERS:
         raise Conflict(f"the cluster remembers {MAX_MEMBERS} members, the most that it can")
-    for other in view.members.values():
+    for other in sorted(view.members.values(), key=lambda one: one.name):
         if other.is_removed:
             continue
         if other.name == new.name:
