@@ -40,6 +40,7 @@ def hide_linux() -> None:
     for module, pattern in LINUX_ONLY.items():
         for name in filter(re.compile(pattern).fullmatch, dir(module)):
             delattr(module, name)
+    os.process_cpu_count = os.cpu_count  # as Python 3.13 defines it without sched_getaffinity
     selectors.DefaultSelector = selectors.PollSelector
     sys.platform = "darwin"
     sys.addaudithook(_refuse)
