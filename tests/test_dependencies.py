@@ -56,8 +56,8 @@ def test_the_declared_packages_are_the_imported_ones() -> None:
     names = set().union(*map(imported_by, SOURCES)) - sys.stdlib_module_names - {"meshswarm"}
     owners = packages_distributions()
     imported = {canonicalize_name(one) for name in names for one in owners.get(name, [name])}
-    loaded_by_zoneinfo = {"tzdata"}
-    assert {canonicalize_name(one.name) for one in DECLARED} == imported | loaded_by_zoneinfo
+    not_imported = {"tzdata", "pip"}  # zoneinfo loads the one, and the other runs as a program
+    assert {canonicalize_name(one.name) for one in DECLARED} == imported | not_imported
 
 
 def test_the_pins_are_within_the_bounds() -> None:
