@@ -51,6 +51,8 @@ CLIENT_COMMANDS = (
 NODE_COMMANDS = (
     "dev",
     "dev status",
+    "install --dry-run",
+    "uninstall --dry-run",
     "cluster init",
     "cluster recover",
     "cluster restore {home}/backup",

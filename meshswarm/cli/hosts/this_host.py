@@ -18,6 +18,7 @@ from meshswarm.actions.hosts.uninstall import BACKUPS, against_uninstall, remova
 from meshswarm.cli.contexts.connection import ask, context_for
 from meshswarm.cli.hosts.dialogue import agree, ask_password, new_job
 from meshswarm.cli.hosts.options import Docker, DryRun, WheelFolder, Yes
+from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.errors import Denied, Unavailable
@@ -36,6 +37,7 @@ def install(
 
     Example: `meshswarm install --docker`
     """
+    require_linux()
     job, host = new_job(wheels, docker=docker), Host(Shell(), Passwords(ask_password))
     refuse((host, reason) for reason in checks.against_install(host.facts, job.goal))
     planner = partial(steps.install, goal=job.goal)
@@ -68,6 +70,7 @@ def uninstall(
 
     Example: `meshswarm uninstall --dry-run`
     """
+    require_linux()
     if os.geteuid() != 0:
         raise Denied("only root can uninstall meshswarm", hint="sudo meshswarm uninstall")
     job, host = new_job(None, docker=False), Host(Shell(), Passwords(ask_password))
