@@ -69,7 +69,7 @@ def test_the_pins_are_within_the_bounds() -> None:
     assert [] == outside
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_lowest_versions_load_every_module_and_run_a_cluster(tmp_path: Path) -> None:
     venv.create(tmp_path / "venv", symlinks=True)
     python = tmp_path / "venv" / "bin" / "python"
