@@ -130,12 +130,13 @@ def test_a_base_that_came_by_hand_is_not_sent_and_outlives_image_rm(user):
 
 
 def test_an_image_outlives_an_older_one_with_the_same_layers(user):
-    layers, engine = [layer(9), *app("same")], user.hosts.engines["c"]
+    layers, engine = [*app("same"), layer(9)], user.hosts.engines["c"]
     with engine.api() as api:  # compressed, as after a pull, so that only snapshots are shared
-        list(api.load_image(saved("older:1", layers, "gzip")))
+        list(api.load_image(saved("pulled:1", layers[:2], "gzip")))
+    user.push("older:1", layers, "--node c")
     put(user.engine.url, "newer:1", layers, author="only the configuration differs")
     user.run("image push newer:1 --node c")
-    engine.docker("rmi", "older:1")
+    engine.docker("rmi", "--force", engine.docker("images", "-q", "older:1"), "pulled:1")
     run = ("run", "--rm", "--network=none", "newer:1")
     assert "same" == engine.docker(*run, "/busybox", "cat", "/version")
 
