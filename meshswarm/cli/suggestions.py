@@ -36,7 +36,7 @@ OF_OTHERS: Mapping[str, str] = {
 }
 """Commands of other tools, with the meshswarm command that does the same."""
 
-_ADD_NODE = "`meshswarm cluster token create` prints the command with which a host joins"
+_ADD_NODE = "`meshswarm node add USER@HOST`, or `meshswarm cluster token create` without SSH"
 
 ADVICE: Mapping[str, str] = {
     "ls": "meshswarm stack ls; meshswarm service ls; meshswarm node ls",

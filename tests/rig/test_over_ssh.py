@@ -6,8 +6,12 @@ whose sudo needs a password. The tests of this file build on each other.
 
 import io
 import json
+import os
 import platform
 import shutil
+import subprocess
+import sys
+import sysconfig
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,13 +21,18 @@ import pytest
 from meshswarm.actions.hosts import facts
 from meshswarm.actions.hosts.build import Wheels, this_build
 from meshswarm.actions.hosts.layout import GO_BACK, UNIT
+from meshswarm.actions.hosts.uninstall import BACKUPS
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
-from tests.support.released import ROOT
+from tests.support.released import ROOT, released
 from tests.support.ssh_hosts import LAPTOP, PASSWORD, Servers, servers
+from tools.rig.engine import SUITE_VARIABLE
 
-pytestmark = pytest.mark.engines
+pytestmark = [
+    pytest.mark.engines,
+    pytest.mark.skipif(SUITE_VARIABLE in os.environ, reason="sshd and wheels take a network"),
+]
 
 NAMES = ("a", "b", "c")
 
@@ -164,7 +173,7 @@ def test_an_upgrade_stops_at_a_node_that_fails_and_the_way_back_works(
     hosts: Servers, wheels: str, tmp_path: Path
 ) -> None:
     old, before = running(hosts, "a"), containers(hosts)
-    tree = other_build(tmp_path, "raise SystemExit('this build is broken')")
+    tree = other_build(tmp_path, "def run(_): raise SystemExit('this build is broken')")
     failed = hosts.try_("cluster", "upgrade", "root@c", "--wheels", wheels, "--yes", tree=tree)
     assert 1 == failed.returncode, failed.stderr
     assert "this build is broken" in failed.stderr
@@ -183,12 +192,14 @@ def test_uninstall_leaves_only_volumes(hosts: Servers) -> None:
         with hosts.engines[name].api() as api:
             api.create_volume("data", labels={"io.meshswarm.stack": "t"})
     hosts.on("c", "meshswarm node leave")
+    hosts.on("b", f"mkdir -p {BACKUPS}/t_data; echo saved > {BACKUPS}/t_data/one")
     ours = (
         "/opt /etc/meshswarm /etc/systemd/system /var/lib/meshswarm /usr/local/bin /run/meshswarm"
     )
     for name, force in (("c", ""), ("b", "--force")):
         assert "Volumes stay" in hosts.on(name, f"meshswarm uninstall --yes {force} 2>&1")
-        assert "" == hosts.on(name, f"find {ours} -path '*meshswarm*' 2>/dev/null; true")
+        files = hosts.on(name, f"find {ours} ! -type d -path '*meshswarm*' 2>/dev/null; true")
+        assert (f"{BACKUPS}/t_data/one" if force else "") == files
         left = "ip -o link; ip rule; nft list tables; cat /proc/[0-9]*/cmdline | tr '\\0' ' '"
         assert "" == hosts.on(
             name, f"({left}) | grep -aE 'm[s](wire|br|vx|wg)|[m]eshswarm[./ ]'; true"
@@ -196,3 +207,34 @@ def test_uninstall_leaves_only_volumes(hosts: Servers) -> None:
         with hosts.engines[name].api() as api:
             assert [] == api.containers(all=True)
             assert ["data"] == [one["Name"] for one in api.volumes()["Volumes"]]
+
+
+HANDMADE = """set -e
+python3 -m venv --without-pip /opt/meshswarm; cd /opt/meshswarm
+printf '%s\\n' "$1" "$2" > "$(echo lib/*/site-packages)/old.pth"
+printf '#!/opt/meshswarm/bin/python3\\nimport meshswarm.__main__\\n' > bin/meshswarm
+chmod +x bin/meshswarm; ln -s /opt/meshswarm/bin/meshswarm /usr/local/bin/
+cd /; /opt/meshswarm/bin/meshswarm cluster init --address "$3"
+"""
+
+
+@pytest.mark.long
+def test_install_takes_over_a_handmade_release_0_3(
+    hosts: Servers, wheels: str, tmp_path: Path
+) -> None:
+    old = released(tmp_path, "1ccc3a87")
+    example = subprocess.check_output(["git", "show", "1ccc3a87:config/meshswarm.service"])
+    (old / "config").mkdir()
+    (old / "config" / "meshswarm.service").write_bytes(example)
+    hosts.on("c", HANDMADE, str(old), sysconfig.get_path("purelib"), hosts.rig.address("c"))
+    assert "/opt/meshswarm" == running(hosts, "c")
+
+    hosts.on("c", '"$1" -m meshswarm install --yes --wheels "$2"', sys.executable, wheels)
+
+    assert this_build().name in running(hosts, "c")
+    assert "/opt/meshswarm" == hosts.on("c", "readlink /opt/meshswarm/previous")
+    assert hosts.on("c", "/opt/meshswarm/previous/bin/meshswarm version").startswith("0.3")
+    eventually(lambda: " ready " in hosts.try_on("c", "meshswarm node ls").stdout)
+    assert "nothing to do" in hosts.on("c", "meshswarm install")
+    hosts.on("c", "meshswarm uninstall --yes")
+    assert "" == hosts.on("c", "ls /opt")

@@ -7,6 +7,7 @@ import os
 import sys
 import tarfile
 import tempfile
+import threading
 import tomllib
 import zipfile
 from collections.abc import Callable, Iterable, Mapping
@@ -35,7 +36,7 @@ class Build:
 
     version: str
     id: str
-    """A digest of the files, and of the versions of the required packages."""
+    """A digest of the files, and of the versions of the packages that it requires directly."""
     files: Mapping[str, bytes] = field(repr=False)
     requires: tuple[str, ...]
 
@@ -162,6 +163,7 @@ class Wheels:
         self.build = build
         self._folder = folder
         self._archives: dict[tuple[str, ...], bytes] = {}
+        self._fetching = threading.Lock()
 
     def archive_for(self, facts: Facts) -> bytes:
         """Return a tar archive with all wheels for this host, those of meshswarm and pip too.
@@ -169,17 +171,21 @@ class Wheels:
         :raises MeshswarmError: if a wheel cannot be fetched.
         """
         kind = tuple(pip_target(facts))
-        if kind not in self._archives:
-            content = io.BytesIO()
-            with tempfile.TemporaryDirectory(prefix="meshswarm-wheels-") as folder:
-                self._fetch(facts, folder)
-                name, wheel = wheel_of(self.build)
-                Path(folder, name).write_bytes(wheel)
-                with tarfile.open(fileobj=content, mode="w", format=tarfile.GNU_FORMAT) as archive:
-                    for name in os.listdir(folder):
-                        archive.add(Path(folder, name), name)
-            self._archives[kind] = content.getvalue()
-        return self._archives[kind]
+        with self._fetching:
+            if kind not in self._archives:
+                self._archives[kind] = self._archive(facts)
+            return self._archives[kind]
+
+    def _archive(self, facts: Facts) -> bytes:
+        content = io.BytesIO()
+        with tempfile.TemporaryDirectory(prefix="meshswarm-wheels-") as folder:
+            self._fetch(facts, folder)
+            name, wheel = wheel_of(self.build)
+            Path(folder, name).write_bytes(wheel)
+            with tarfile.open(fileobj=content, mode="w", format=tarfile.GNU_FORMAT) as archive:
+                for name in os.listdir(folder):
+                    archive.add(Path(folder, name), name)
+        return content.getvalue()
 
     def _fetch(self, facts: Facts, folder: str) -> None:
         source = ["--no-index", f"--find-links={self._folder}"] if self._folder else []

@@ -30,7 +30,7 @@ echo "bits=$(getconf LONG_BIT)"; echo "libc=$(getconf GNU_LIBC_VERSION)"
 has apt-get && has dpkg && echo installer=apt
 has dnf && echo installer=dnf
 [ -d /run/systemd/system ] && echo systemd=yes
-for one in python3 {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
+for one in {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
 for one in {" ".join(PYTHONS)}; do
     # The system's own comes first, because a service cannot count on a user's.
     for file in /usr/bin/$one $(command -v $one); do

@@ -76,12 +76,16 @@ class Health:
         return f"its restart would cost the majority: first repair {', '.join(failing)}"
 
     def _sound_voters(self) -> set[NodeId]:
-        """Return the voters that the leader hears and that have its log."""
+        """Return the voters that follow the leader and have its log."""
         if (leader := self.leader) is None:
             return set()
-        heard = {peer.name for peer in leader.peers if peer.active and peer.lag <= LAG_MAX}
-        failing = {one.name for one in self.answers if one.status is None or one.status.recovering}
-        sound = (heard - failing) | {leader.name}
+        # The leader clears `active` at each check of its quorum, so a manager's own word is better.
+        follows = {peer.name: peer.active for peer in leader.peers}
+        for answer in self.answers:
+            own = answer.status
+            follows[answer.name] = bool(own and own.leader_id == leader.id and not own.recovering)
+        sound = {one.name for one in leader.peers if follows[one.name] and one.lag <= LAG_MAX}
+        sound.add(leader.name)
         return {one for one, name in leader.voters.items() if name in sound}
 
 
@@ -97,9 +101,8 @@ async def until_working(
 
     :raises WaitTimedOut: with the last trouble.
     """
-    trouble: str | None = None
     deadline, since = time.monotonic() + timeout_s, None
-    while since is not None or time.monotonic() < deadline:
+    while True:
         try:
             trouble = (await health_of(client)).trouble_of(member.id, before)
         except Unavailable as error:
@@ -107,8 +110,9 @@ async def until_working(
         since = None if trouble else since or time.monotonic()
         if since is not None and time.monotonic() - since >= steady_s:
             return
+        if trouble and time.monotonic() >= deadline:
+            raise WaitTimedOut(
+                f"{member.name} does not work after {timeout_s:g} s: {trouble}",
+                details=["`journalctl --unit meshswarm` on its host may say why"],
+            )
         await asyncio.sleep(LOOK_S)
-    raise WaitTimedOut(
-        f"{member.name} does not work after {timeout_s:g} s: {trouble}",
-        hint="`journalctl --unit meshswarm` on its host may say why",
-    )

@@ -1,6 +1,8 @@
 """Look at a host, and run the steps of a plan on it."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from shlex import join
 from typing import Protocol, TypeVar
 
@@ -11,7 +13,7 @@ from meshswarm.actions.hosts import facts as looking
 from meshswarm.actions.hosts.build import Wheels
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.shell import Passwords, Shell
-from meshswarm.actions.hosts.steps import Feed, Goal, Step
+from meshswarm.actions.hosts.steps import Feed, Goal, Step, prepare
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 
@@ -20,6 +22,9 @@ T = TypeVar("T")
 Planner = Callable[[Facts], Sequence[Step]]
 
 AGAIN = "mend that, and run the same command again: it continues where it stopped"
+
+_SIDE_BY_SIDE = 8
+"""The number of hosts that get their packages at the same time."""
 
 _PROBE_S = 5
 
@@ -111,6 +116,16 @@ class Host:
         if step.feed is Feed.WHEELS:
             return job.wheels.archive_for(self.facts)
         return token().encode() if step.feed is Feed.TOKEN else b""
+
+
+def prepare_all(hosts: Iterable[Host], job: Job) -> None:
+    """Put packages and the build on these hosts, side by side.
+
+    :raises MeshswarmError: the first failure, once the hosts that have begun are done.
+    """
+    planner = partial(prepare, goal=job.goal)
+    with ThreadPoolExecutor(_SIDE_BY_SIDE, "prepare") as threads:
+        list(threads.map(lambda host: host.carry_out(planner, job), hosts))
 
 
 def refuse(reasons: Iterable[tuple[Host, str]]) -> None:

@@ -9,7 +9,7 @@ from attrs import frozen
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.health import Health, health_of, until_working
-from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, refuse, words_of
+from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
@@ -112,7 +112,8 @@ def plan_node(
     managers = [one.address for one in health.members.values() if one.role is MemberRole.MANAGER]
     reached = host.reached(managers)
     if not reached:
-        reasons.append(f"it reaches no manager: open {', '.join(managers)} to it")
+        source = " or ".join(addresses or facts.addresses)
+        reasons.append(f"it reaches no manager at {', '.join(managers)}: let {source} through")
     refuse((host, reason) for reason in reasons)
     own = _possible_addresses([host], addresses, health)[host]
     member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes))
@@ -192,9 +193,7 @@ def begin(entry: Entry, job: Job) -> str:
 
     Call `end_beginning` once the context is saved.
     """
-    for host in entry.members:
-        if not host.facts.is_active:
-            host.carry_out(partial(steps.prepare, goal=job.goal), job)
+    prepare_all([host for host in entry.members if not host.facts.is_active], job)
     first, member = next(iter(entry.members.items()))
     first.carry_out(partial(steps.enter, goal=job.goal, member=member), job)
     script = f"{PROGRAM} context show {SETTINGS}/client.toml --line"

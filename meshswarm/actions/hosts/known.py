@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.hosts.shell import over_ssh
 from meshswarm.actions.user_folders import hosts_folder
@@ -14,6 +14,9 @@ from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
 
 _CONNECT_S = 3.0
+
+_IMPATIENT = "-oConnectTimeout=20"
+"""A host that is down must not keep the user from the others for long."""
 
 
 @frozen(kw_only=True)
@@ -25,6 +28,8 @@ class KnownHosts:
     ssh_config: str = ""
     needs_tunnel: bool = False
     """Whether this machine reaches the managers only through ssh."""
+    first: str = ""
+    """The node whose host is tried first for the tunnel."""
 
     @property
     def config(self) -> Path | None:
@@ -79,14 +84,16 @@ def route_to(cluster_id: str) -> Iterator[Callable[[str], str]]:
         yield str
         return
     failures: list[str] = []
-    for destination in known.hosts.values():
+    for name, destination in sorted(known.hosts.items(), key=lambda one: one[0] != known.first):
         with ExitStack() as stack:
-            shell = stack.enter_context(over_ssh(destination, known.config))
+            shell = stack.enter_context(over_ssh(destination, known.config, _IMPATIENT))
             try:
                 shell.run("true", "log in")
             except MeshswarmError as error:
                 failures += [f"{destination}: {line}" for line in error.details[-1:]]
                 continue
+            if failures:  # the next command begins with this host
+                save(cluster_id, evolve(known, first=name))
             yield shell.forward
             return
     raise Unavailable("ssh reaches no host of the cluster", details=failures)

@@ -133,7 +133,7 @@ class Shell:
 class Ssh(Shell):
     """A shell on another host. All scripts share one connection; `over_ssh` makes it."""
 
-    def __init__(self, destination: str, config: Path | None, control: Path) -> None:
+    def __init__(self, destination: str, config: Path | None, control: Path, *more: str) -> None:
         super().__init__()
         self.name = destination
         options = {
@@ -145,6 +145,7 @@ class Ssh(Shell):
         }
         self._ssh = ["ssh", "-T", *(["-F", str(config)] if config else [])]
         self._ssh += [f"-o{name}={value}" for name, value in options.items()]
+        self._ssh += more
         self._forwarded: dict[str, str] = {}
 
     def forward(self, address: str) -> str:
@@ -178,7 +179,7 @@ class Ssh(Shell):
 
 
 @contextmanager
-def over_ssh(destination: str, config: Path | None) -> Iterator[Ssh]:
+def over_ssh(destination: str, config: Path | None, *options: str) -> Iterator[Ssh]:
     """Yield a shell on the host that `ssh DESTINATION` reaches, with this file as ssh's config.
 
     :raises Invalid: if ssh could take the destination for an option, or give it to a shell.
@@ -191,7 +192,7 @@ def over_ssh(destination: str, config: Path | None) -> Iterator[Ssh]:
             hint="write HOST, USER@HOST or ssh://USER@HOST:PORT",
         )
     with tempfile.TemporaryDirectory(prefix="ms-") as folder:  # a socket's path must be short
-        shell = Ssh(destination, config, Path(folder, "s"))
+        shell = Ssh(destination, config, Path(folder, "s"), *options)
         try:
             yield shell
         finally:

@@ -132,9 +132,12 @@ tar -x --no-same-owner -C "$release/wheels"
 {quote(facts.python)} -I -m venv --without-pip "$release"
 pip=$(echo "$release"/wheels/pip-*.whl)
 PIP_CONFIG_FILE=/dev/null "$release/bin/python" -I "$pip/pip" --isolated install --quiet \\
-    --no-index --no-cache-dir --disable-pip-version-check "$release"/wheels/*.whl
+    --no-index --no-compile --no-cache-dir --disable-pip-version-check "$release"/wheels/*.whl
 rm -r "$release/wheels"
-"$release/bin/meshswarm" version
+"$release/bin/python" -I -m compileall -q "$release"/lib/*/site-packages/meshswarm
+# A build that cannot be loaded fails here, before a node depends on it.
+"$release/bin/python" -I -c 'import docker, meshswarm.cli.main, meshswarm.node.lifecycle'
+! command -v restorecon >/dev/null || restorecon -R "$release"
 sync -f "$release"; touch "$release/complete"
 """
 

@@ -1,6 +1,7 @@
 """Plan the removal of meshswarm from a host. Volumes stay."""
 
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import PurePosixPath
 from shlex import join
 
@@ -18,6 +19,13 @@ rmdir {BACKUPS} {DATA}/agent {DATA} 2>/dev/null || true
 """
 """Backups of volumes stay, with the folders above them."""
 
+_DELETE_PROGRAM = f"""cd {HOME}
+[ ! -e pyvenv.cfg ] || rm -rf include lib lib64 pyvenv.cfg
+rm -rf bin previous previous.service go-back creating releases current
+rmdir {HOME} 2>/dev/null || true
+"""
+"""Files that users have put into the folder stay."""
+
 _TIDY = f"rm -rf /run/meshswarm; rmdir {SETTINGS} 2>/dev/null || true"
 
 
@@ -26,7 +34,9 @@ def against_uninstall(name: str, view: View | None) -> Iterator[str]:
     be asked from this host."""
     if view is None or any(node.name != name for node in view.nodes.values()):
         yield f"{name} is a member of a cluster: `meshswarm node leave` moves its tasks away first"
-    elif names := sorted(service.spec.name for service in view.services.values()):
+    elif names := sorted(
+        one.spec.name for one in chain(view.services.values(), view.jobs.values())
+    ):
         yield f"{name} is the last node, and still has {listed(names)}: remove them first"
 
 
@@ -54,5 +64,5 @@ def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:
         steps.append(Step(f"delete the node's settings and keys in {config.parent}", script))
     if facts.current or facts.releases:
         unlink = f"rm -f {LINK}\n" if facts.link.startswith(f"{HOME}/") else ""
-        steps.append(Step(f"delete the program in {HOME}", f"{unlink}rm -rf {HOME}"))
+        steps.append(Step(f"delete the program in {HOME}", unlink + _DELETE_PROGRAM))
     return steps

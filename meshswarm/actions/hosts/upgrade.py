@@ -8,7 +8,7 @@ from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.health import Health, health_of, until_working
-from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, refuse, words_of
+from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.steps import Goal, Step
 from meshswarm.errors import Conflict, MeshswarmError
@@ -82,8 +82,7 @@ def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None
 
     :raises MeshswarmError: at the first failure, with the way back as its hint.
     """
-    for host in hosts:
-        host.carry_out(partial(steps.prepare, goal=job.goal), job)
+    prepare_all(hosts, job)
     waiting, switched = list(hosts), list[Host]()
     try:
         while waiting:
@@ -111,5 +110,6 @@ def way_back(switched: Sequence[str]) -> str:
     again = "the upgrade has stopped, and the same command continues it"
     if not switched:
         return again
+    back = "Unless all managers have run a new version, these go back, one at a time:"
     lines = [f"ssh -t {quote(name)} sudo {GO_BACK}" for name in reversed(switched)]
-    return "\n       ".join([f"{again}. To go back, run these one at a time:", *lines])
+    return "\n       ".join([f"{again}.", back, *lines])

@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from getpass import getpass
 from pathlib import Path
 
@@ -25,8 +25,9 @@ def new_job(wheels: Path | None, *, docker: bool) -> Job:
 def ask_password(host: str) -> str:
     """Return the password for sudo, from the terminal or else from a line of standard input."""
     if sys.stdin.isatty():
-        return getpass(f"Password for sudo on {host}: ")
-    if line := sys.stdin.readline(1_000):
+        with suppress(EOFError):  # Ctrl-D
+            return getpass(f"Password for sudo on {host}: ")
+    elif line := sys.stdin.readline(1_000):
         return line.removesuffix("\n")
     raise Denied(
         "sudo needs the right password",

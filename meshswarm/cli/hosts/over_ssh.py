@@ -125,7 +125,8 @@ def _remember(cluster_id: str, hosts: Iterable[Host], chosen: Choices, *, is_man
     is_hidden = is_manager and not known.is_reached(node.address for node in nodes.values())
     if is_hidden and not before.needs_tunnel:
         say("note: this machine does not reach the managers' port, so commands go through ssh")
-    now = known.KnownHosts(
+    now = evolve(
+        before,
         hosts={**before.hosts, **{node.name: to for to, node in nodes.items()}},
         ssh_config=str(chosen.ssh_config or before.ssh_config),
         needs_tunnel=before.needs_tunnel or is_hidden,

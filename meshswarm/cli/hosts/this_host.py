@@ -105,7 +105,8 @@ def _view(options: Options, settings: Settings) -> View | None:
         return None
     try:
         return ask(
-            evolve(options, context=context), lambda one: one.read(Table.NODES, Table.SERVICES)
+            evolve(options, context=context),
+            lambda one: one.read(Table.NODES, Table.SERVICES, Table.JOBS),
         )
     except Unavailable:
         return None

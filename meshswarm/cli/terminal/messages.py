@@ -26,7 +26,8 @@ def is_unicode(stream: TextIO) -> bool:
 
 def say(text: str) -> None:
     """Print a line on stderr at once, without control characters."""
-    print(plain_text(text), file=sys.stderr, flush=True)
+    # In one write, so that the lines of several threads do not mix.
+    print(f"{plain_text(text)}\n", end="", file=sys.stderr, flush=True)
 
 
 def say_notice(event: Event) -> None:

@@ -1,0 +1,58 @@
+"""The wheel of the running build, and the wheels that it needs on other hosts."""
+
+import io
+import zipfile
+from importlib import metadata
+
+import pytest
+from attrs import evolve
+
+import meshswarm
+from meshswarm.actions.hosts.build import Wheels, needed_on, pip_target, this_build, wheel_of
+from meshswarm.errors import MeshswarmError
+from tests.support.planned_hosts import EMPTY
+
+
+def test_a_build_keeps_its_id_when_it_is_installed_until_a_file_changes(tmp_path, monkeypatch):
+    build = this_build()
+    name, content = wheel_of(build)
+    zipfile.ZipFile(io.BytesIO(content)).extractall(tmp_path)
+    installed = metadata.Distribution.at(next(tmp_path.glob("*.dist-info")))
+    monkeypatch.setattr(meshswarm, "__file__", str(tmp_path / "meshswarm" / "__init__.py"))
+    monkeypatch.setattr(metadata, "requires", lambda _: installed.requires)
+
+    assert (build, True) == (this_build(), build.id in name)
+    wanted = {"examples/meshswarm.service", "api/dashboard/static/dashboard.js", "docs/hosts.md"}
+    assert {f"meshswarm/{file}" for file in wanted} <= set(map(str, installed.files))
+    (tmp_path / "meshswarm" / "docs" / "hosts.md").write_text("changed")
+    assert build.id != this_build().id
+
+
+def test_requirements_follow_the_hosts_python_and_this_machines_versions():
+    below = ["backport>=1; python_version < '3.13'", "mac; sys_platform == 'darwin'"]
+    here = {
+        "top": ("2.0", [*below, "fast; extra == 'fast'", "docs; extra == 'docs'"]),
+        "fast": ("3.0", ["top"]),
+        "pip": ("23.0", []),
+    }
+
+    def needed(python, *, pin=True):
+        host = evolve(EMPTY, python_version=python)
+        return needed_on(host, ["Top[fast]>=1", "pip"], pin=pin, installed=here.get)
+
+    assert ["backport>=1", "fast==3.0", "pip", "top==2.0"] == needed("3.11")
+    assert ["fast==3.0", "pip", "top==2.0"] == needed("3.14")
+    assert "top>=1" in needed("3.14", pin=False)
+
+
+def test_no_wheel_needs_a_newer_glibc_than_the_host_has():
+    options = pip_target(evolve(EMPTY, glibc="2.34", machine="aarch64"))
+    assert "--platform=manylinux_2_34_aarch64" in options
+    assert not any("2_35" in one or "x86" in one for one in options)
+
+
+@pytest.mark.slow
+def test_a_wheel_that_the_folder_lacks_is_named(tmp_path):
+    build = evolve(this_build(), files={}, requires=("meshswarm-absent",))
+    with pytest.raises(MeshswarmError, match=r"(?s)Python 3\.13 on x86_64.*meshswarm-absent"):
+        Wheels(build, tmp_path).archive_for(EMPTY)

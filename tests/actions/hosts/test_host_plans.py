@@ -1,0 +1,130 @@
+"""From the facts of a host to refusals and steps."""
+
+import base64
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts.facts import HostNode, facts_in
+from meshswarm.actions.hosts.host import words_of
+from meshswarm.actions.hosts.layout import HOME, RELEASES
+from meshswarm.actions.hosts.uninstall import against_uninstall, removal
+from meshswarm.errors import Invalid
+from tests.support.builders import node, service, view
+from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
+
+BARE = evolve(EMPTY, python="", python_version="")
+DOCKER = evolve(GOAL, docker=True)
+
+
+def test_facts_are_read_between_greetings_and_the_address_of_ssh_comes_first():
+    settings = b'[node]\nname="a"\n[cluster]\nid="c1"\n[[peers]]\nname="a"\npublic_key="k"\n'
+    lines = ["Welcome!", "hostname=a.example.org", "bits=64", "libc=glibc 2.36", "current="]
+    lines += ["address=10.0.0.1", "address=169.254.0.1", "address=192.0.2.1", f"handmade={HOME}"]
+    lines += ["python=3.12 /usr/bin/python3.12", f"settings={base64.b64encode(settings).decode()}"]
+    facts = facts_in("\n".join(lines), "192.0.2.1")
+    assert (("192.0.2.1", "10.0.0.1"), HOME) == (facts.addresses, facts.current)
+    assert ("3.12", "2.36", False) == (facts.python_version, facts.glibc, facts.has_systemd)
+    assert (
+        HostNode(name="a", cluster_id="c1", cluster_name="meshswarm", public_key=b"k") == facts.node
+    )
+
+
+@pytest.mark.parametrize("settings", [b"", b"[node", b"node = 1"])
+def test_settings_that_describe_no_node_are_not_taken_for_an_empty_host(settings):
+    with pytest.raises(Invalid, match="does not describe a node"):
+        facts_in(f"settings={base64.b64encode(settings).decode()}")
+
+
+@pytest.mark.parametrize(
+    ("installer", "system", "has_old", "packages"),
+    [
+        ("apt", "debian 13", False, ["python3", "iproute2"]),
+        ("apt", "ubuntu 22.04", True, ["python3.11", "iproute2"]),
+        ("dnf", "rocky 9.5", True, ["python3.12", "iproute"]),
+        ("dnf", "rhel 9.4", False, ["python3.12", "iproute"]),
+        ("dnf", "fedora 43", False, ["python3", "iproute"]),
+    ],
+)
+def test_each_system_gets_a_python_that_is_new_enough(installer, system, has_old, packages):
+    facts = evolve(BARE, installer=installer, system=system, has_old_python=has_old)
+    facts = evolve(facts, programs=facts.programs - {"ip"})
+    first = steps.install(facts, GOAL)[0]
+    assert [] == list(checks.against_install(facts, GOAL))
+    assert first.changes_facts
+    assert installer in first.script
+    assert first.script.endswith(" ".join(packages))
+
+
+@pytest.mark.parametrize(
+    ("facts", "reason"),
+    [
+        (evolve(EMPTY, kernel="Darwin"), "nodes need Linux"),
+        (evolve(EMPTY, machine="armv7l"), "64-bit"),
+        (evolve(EMPTY, machine="aarch64", is_64_bit=False), "64-bit"),
+        (evolve(EMPTY, has_systemd=False), "systemd"),
+        (evolve(BARE, system="debian 11", has_old_python=True), "Python 3.11 or newer"),
+        (evolve(EMPTY, installer="", programs=EMPTY.programs - {"nft"}), "for it: nftables"),
+        (evolve(EMPTY, installer="dnf", system="rocky 9.5", has_docker=False), "for it: Docker"),
+        (evolve(EMPTY, is_port_taken=True), "port 4747"),
+        (evolve(EMPTY, has_data=True), "data of an earlier node"),
+        (evolve(EMPTY, unit="[Service]\nUser=anna\n"), "would lose its User"),
+        (member_facts("a"), "another cluster"),
+    ],
+)
+def test_a_host_is_refused_for_what_would_fail_later(facts, reason):
+    (found,) = checks.against_entry(facts, DOCKER, "other", ())
+    assert reason in found
+
+
+def test_docker_is_installed_only_on_request_and_plain_processes_need_none():
+    facts = evolve(EMPTY, has_docker=False, docker_runs=False)
+    assert "--docker" in next(checks.against_entry(facts, GOAL, None, ()))
+    assert [] == list(checks.against_entry(facts, GOAL, None, ["process"]))
+    assert "docker" not in " ".join(words_of(steps.install(facts, GOAL))).lower()
+    wanted = ["install the package docker.io", "start Docker"]
+    assert wanted == words_of(steps.install(facts, DOCKER))[:2]
+
+
+def test_a_plan_leaves_out_what_is_done():
+    before, done = member_facts("a"), installed(member_facts("a"))
+    unpacked = evolve(before, releases=done.releases)
+    switched = evolve(done, running=OLD)
+    plans = [steps.install(facts, GOAL) for facts in (before, unpacked, switched, done)]
+    assert [4, 3, 1, 0] == list(map(len, plans))
+    assert plans[0][-1] == plans[2][0]
+
+
+def test_a_renewed_unit_keeps_the_path_of_the_settings():
+    unit = GOAL.unit_on(evolve(EMPTY, config="/srv/100% n1.toml"))
+    assert f'{HOME}/current/bin/meshswarm node start --config "/srv/100%% n1.toml"\n' in unit
+
+
+def test_a_release_that_never_ran_does_not_replace_the_way_back():
+    broken = f"{RELEASES}/broken"
+    facts = evolve(member_facts("a"), current=broken, previous=OLD, running="", is_active=False)
+    script = steps.switch(facts, GOAL)[0].script
+    assert f"point {HOME}/previous {OLD}\n" in script
+
+
+def test_joining_touches_no_node_that_runs_and_gives_the_token_as_input():
+    member = steps.NewMember(address="10.0.0.1:4747; reboot", is_manager=False)
+    assert [] == steps.enter(member_facts("a"), GOAL, member)
+    joining = steps.enter(EMPTY, GOAL, member)[-2]
+    assert steps.Feed.TOKEN is joining.feed
+    assert " '--address=10.0.0.1:4747; reboot' " in joining.script
+
+
+def test_only_a_last_node_without_services_may_be_uninstalled():
+    alone = view(nodes=[node("a")])
+    assert [] == list(against_uninstall("a", alone))
+    for shown in (None, view(nodes=[node("a"), node("b")])):
+        assert "node leave" in next(against_uninstall("a", shown))
+    busy = view(nodes=[node("a")], services=[service("web")])
+    assert "still has web" in next(against_uninstall("a", busy))
+
+
+def test_uninstall_leaves_a_data_directory_of_the_users_choice():
+    scripts = [step.script for step in removal(member_facts("a"), "/srv", "clear")]
+    assert not any("/srv" in script or "/var/lib" in script for script in scripts)

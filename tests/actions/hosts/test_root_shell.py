@@ -1,0 +1,65 @@
+"""Scripts, their input and passwords reach a shell, and never a command line."""
+
+import os
+
+import pytest
+
+from meshswarm.actions.hosts import shell
+from meshswarm.actions.hosts.shell import Done, Passwords, Shell, over_ssh
+from meshswarm.errors import Denied, Invalid, MeshswarmError
+
+SUDO = """#!/bin/sh
+echo "$*" >> "$0.calls"
+[ "$2" = -S ] && read -r typed && [ "$typed" = "it's right" ] || { echo Sorry >&2; exit 1; }
+shift 4; exec "$@"
+"""
+
+
+@pytest.fixture
+def calls(tmp_path, monkeypatch):
+    """Make the user one whose sudo needs a password, and return the file with sudo's arguments."""
+    for name, text in (("sudo", SUDO), ("id", "#!/bin/sh\necho 1000")):
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(shell, "_PRELUDE", "set -eu\n")
+    return tmp_path / "sudo.calls"
+
+
+def test_a_password_is_asked_for_once_and_stands_in_no_command_line(calls):
+    typed = iter(["wrong", "it's right"])
+    passwords = Passwords(lambda _: next(typed))
+    for one in (Shell(), Shell()):
+        one.become_root(passwords)
+        assert "a token\nand more" == one.run("cat # a script", "read", b"a token\nand more")
+    assert not any(word in calls.read_text() for word in ("right", "token", "a script"))
+
+
+def test_three_wrong_passwords_end_the_attempt(calls):
+    with pytest.raises(Denied, match="Sorry"):
+        Shell().become_root(Passwords(lambda _: "wrong"))
+    assert 3 == calls.read_text().count(" -S ")
+
+
+def test_a_script_ends_at_its_first_failure_and_only_its_errors_are_shown():
+    with pytest.raises(MeshswarmError, match="cannot count") as raised:
+        Shell().run("echo secret; echo why >&2; false; echo later >&2", "count")
+    assert ("why",) == raised.value.details
+
+
+@pytest.mark.parametrize("host", ["-v", "root@-v", "ssh://-v", "", "root@", "a b", "a;b", "$(a)"])
+def test_a_host_that_ssh_could_misread_is_refused_before_ssh_runs(host, monkeypatch):
+    monkeypatch.delattr(shell, "run_program")
+    with pytest.raises(Invalid, match="not a valid host"), over_ssh(host, None):
+        pass
+
+
+def test_all_calls_of_ssh_share_one_connection_which_is_closed(monkeypatch):
+    commands = []
+    monkeypatch.setattr(shell, "run_program", lambda *a: commands.append(a[0]) or Done(0, "", ""))
+    with over_ssh("ssh://root@a:2222", None) as remote:
+        remote.run("true", "log in")
+        assert remote.forward("10.0.0.1:4747") == remote.forward("10.0.0.1:4747")
+    paths = [word for command in commands for word in command if "ControlPath" in word]
+    assert (3, 1) == (len(paths), len(set(paths)))
+    assert ["-O", "exit", "--", "ssh://root@a:2222"] == commands[-1][-4:]

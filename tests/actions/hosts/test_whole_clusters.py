@@ -1,0 +1,224 @@
+"""The order and the guards of `cluster create` and `cluster upgrade`, on hosts that are values."""
+
+import asyncio
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.events import ignore
+from meshswarm.actions.hosts import health, joining, upgrade
+from meshswarm.actions.hosts.host import Job
+from meshswarm.answers import Answer, ManagerStatus, PeerProgress
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
+from meshswarm.model.service import RuntimeKind
+from meshswarm.store.persistent_map import Map
+from meshswarm.store.view import View
+from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
+
+JOB = Job(goal=GOAL, wheels=None, tell=ignore)
+WITH_DOCKER = NodeDescription(runtimes=(RuntimeKind.DOCKER,))
+
+
+class Cluster:
+    """Managers of which the first leads, and the worker `w`. It is its own client."""
+
+    def __init__(self, managers="abc"):
+        self.managers, self.restarted, self.down, self.lag = managers, [], set(), {}
+        self.after_restart = {}
+        """Changes of a node's row that its restart brings."""
+        self.hosts = [FakeHost(member_facts(name), self) for name in f"{managers}w"]
+
+    async def read(self, *_):
+        names = f"{self.managers}w"
+        roles = {name: MemberRole.WORKER if name == "w" else MemberRole.MANAGER for name in names}
+        members = {n: Member(id=n, name=n, role=roles[n], public_key=n.encode()) for n in names}
+        return View(nodes=Map({n: self._node(n) for n in names}), members=Map(members))
+
+    def _node(self, name):
+        state = NodeState.DOWN if name in self.down else NodeState.READY
+        row = Node(id=name, name=name, role=NodeRole.WORKER, state=state, description=WITH_DOCKER)
+        if name not in self.restarted:
+            return row
+        return evolve(row, **{"incarnation": 1, **self.after_restart.get(name, {})})
+
+    async def statuses(self):
+        return [
+            Answer(name=name, address="", error=Unavailable("silent"))
+            if name in self.down
+            else Answer(name=name, address="", status=self._status(name))
+            for name in self.managers
+        ]
+
+    def _status(self, name):
+        leader, *others = self.managers
+        # As just after the leader's check of its quorum, no peer counts as active.
+        peers = tuple(
+            PeerProgress(name=n, match=0, next=1, lag=self.lag.get(n, 0), state="", active=False)
+            for n in others
+        )
+        numbers = ("term", "last_index", "commit_index", "applied_index", "heartbeat_ms")
+        return ManagerStatus(
+            name=name,
+            id=name,
+            raft_state="Leader" if name == leader else "Follower",
+            leader_id=leader,
+            peers=peers,
+            voters={one: one for one in self.managers},
+            election_timeout_ms=1,
+            **dict.fromkeys(numbers, 1),
+        )
+
+    def ask(self, work):
+        return asyncio.run(work(self))
+
+    def upgrade(self):
+        upgrade.plan_upgrade(self.hosts, GOAL, self.ask(health.health_of))
+        upgrade.upgrade(self.hosts, JOB, self.ask, timeout_s=0.0)
+
+
+class FakeHost:
+    def __init__(self, facts, cluster=None, unreached=()):
+        self.name, self.facts = f"root@{facts.hostname}", facts
+        self._cluster, self._unreached = cluster, unreached
+
+    def reached(self, addresses):
+        return {one for one in addresses if not one.startswith(self._unreached)}
+
+    def carry_out(self, planner, job):
+        if any(step.words.startswith("restart") for step in planner(self.facts)):
+            self._cluster.restarted.append(self.facts.hostname)
+            self._cluster.down.discard(self.facts.hostname)
+            self.facts = installed(self.facts)
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch):
+    monkeypatch.setattr(upgrade, "STEADY_S", 0.0)
+    monkeypatch.setattr(health, "LOOK_S", 0.0)
+
+
+@pytest.mark.parametrize(("managers", "order"), [("abc", "wbca"), ("ab", "wba"), ("a", "wa")])
+def test_workers_restart_first_and_the_leader_last_and_each_only_once(managers, order):
+    cluster = Cluster(managers)
+    cluster.upgrade()
+    cluster.upgrade()
+    assert list(order) == cluster.restarted
+
+
+@pytest.mark.parametrize("trouble", [{"down": {"c"}}, {"lag": {"c": 5_000}}])
+def test_an_upgrade_that_would_cost_the_majority_restarts_nothing(trouble):
+    cluster = Cluster()
+    vars(cluster).update(trouble)
+    with pytest.raises(Conflict, match="would cost the majority: first repair c"):
+        cluster.upgrade()
+    assert [] == cluster.restarted
+
+
+def test_five_managers_can_spare_one_that_is_down():
+    cluster = Cluster("abcde")
+    cluster.down = {"e"}
+    del cluster.hosts[4]
+    cluster.upgrade()
+    assert list("wbcda") == cluster.restarted
+
+
+def test_a_manager_that_has_stopped_is_upgraded_first():
+    cluster = Cluster()
+    cluster.down = {"c"}
+    cluster.hosts[2].facts = evolve(member_facts("c"), is_active=False, running="")
+    cluster.upgrade()
+    assert list("cwba") == cluster.restarted
+
+
+@pytest.mark.parametrize(
+    ("row", "reason"),
+    [
+        ({"incarnation": 0}, "has not reported"),
+        ({"state": NodeState.SUSPECT}, "it is suspect"),
+        ({"description": NodeDescription()}, "runtimes does not answer"),
+    ],
+)
+def test_an_upgrade_stops_at_the_first_node_that_does_not_work_with_the_way_back(row, reason):
+    cluster = Cluster()
+    cluster.after_restart = {"b": row}
+    with pytest.raises(WaitTimedOut, match=reason) as raised:
+        cluster.upgrade()
+    assert ["w", "b"] == cluster.restarted
+    lines = [line.strip() for line in raised.value.hint.splitlines()[-2:]]
+    assert [f"ssh -t root@{name} sudo /opt/meshswarm/go-back" for name in "bw"] == lines
+
+
+def test_an_upgrade_that_is_run_again_does_not_pass_a_node_that_still_fails():
+    cluster = Cluster()
+    cluster.after_restart = {"w": {"state": NodeState.DOWN}}
+    for _ in range(2):
+        with pytest.raises(WaitTimedOut):
+            cluster.upgrade()
+    assert ["w"] == cluster.restarted
+
+
+def test_a_host_of_another_cluster_is_not_upgraded():
+    cluster = Cluster()
+    cluster.hosts.append(FakeHost(member_facts("x"), cluster))
+    with pytest.raises(Conflict, match="root@x: it has no node of this cluster"):
+        cluster.upgrade()
+
+
+def servers(unreached=(), **facts):
+    """Return three hosts with one address in common, and a public and a private one each."""
+    own = {n: ("10.0.2.15", f"192.0.2.{i}", f"10.1.0.{i}") for i, n in enumerate("abc", 1)}
+    return [
+        FakeHost(evolve(EMPTY, **{"hostname": n, "addresses": own[n], **facts}), None, unreached)
+        for n in own
+    ]
+
+
+def plan(hosts, managers=3, addresses=(), begun=()):
+    return joining.plan_cluster(
+        hosts, JOB, name="shop", managers=managers, addresses=addresses, runtimes=(), begun=begun
+    )
+
+
+@pytest.mark.parametrize(("unreached", "subnet"), [((), "192.0.2"), (("192.",), "10.1.0")])
+def test_each_host_gets_its_first_own_address_that_the_others_reach(unreached, subnet):
+    members = plan(servers(unreached)).members.values()
+    assert [f"{subnet}.{n}:4747" for n in (1, 2, 3)] == [one.address for one in members]
+
+
+def test_only_managers_must_be_reached():
+    hosts = servers(("192.0.2.3", "10.1.0.3"))
+    assert [True, False, False] == [one.is_manager for one in plan(hosts, 1).members.values()]
+    with pytest.raises(Conflict, match=r"root@c: the other hosts do not reach it at 192\.0\.2\.3"):
+        plan(hosts)
+
+
+def test_an_active_firewall_gets_its_lines_named():
+    line = "ufw allow from 192.0.2.2 to any port 4747:4748 proto udp"
+    assert line in plan(servers(firewall="ufw")).plan.warnings[0]
+    with pytest.raises(Conflict, match=r"--add-source=192\.0\.2\.2"):
+        plan(servers(("1",), firewall="firewalld"))
+
+
+@pytest.mark.parametrize(
+    ("facts", "options", "reason"),
+    [
+        ({"hostname": "localhost"}, {}, "another host has the name localhost"),
+        ({"hostname": "-a b"}, {"managers": 1}, "not valid for a node"),
+        ({"addresses": ()}, {}, "name one with `--address`"),
+        ({}, {"addresses": ["10.0.0.1"]}, "once for each host"),
+        ({}, {"managers": 4}, "cannot have 4 managers"),
+    ],
+)
+def test_hosts_that_cannot_form_a_cluster_are_refused(facts, options, reason):
+    with pytest.raises(MeshswarmError, match=reason):
+        plan(servers(**facts), **options)
+
+
+def test_create_continues_only_a_cluster_that_this_user_has_begun():
+    first = evolve(member_facts("a"), addresses=("10.0.0.1",))
+    with pytest.raises(Conflict, match="belongs to another cluster, shop"):
+        plan([FakeHost(first)], 1)
+    assert {"root@a": []} == plan([FakeHost(first)], 1, begun=["c1"]).plan.steps
+    assert {"root@a": []} == plan([FakeHost(evolve(first, is_creating=True))], 1).plan.steps
