@@ -30,7 +30,7 @@ def remove_containers(host: str, cluster_id: ClusterId, node_id: NodeId) -> None
             for container in api.containers(all=True, filters={**ours}):
                 api.stop(container["Id"])
                 api.remove_container(container["Id"], force=True)
-            api.prune_networks(filters={**ours})
+            api.prune_networks(filters=ours)  # type: ignore[no-untyped-call]  # no stub
     except (DockerException, OSError) as error:
         raise MeshswarmError(f"Docker cannot remove the node's containers: {error}") from error
 

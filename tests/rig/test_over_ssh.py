@@ -229,7 +229,8 @@ def test_install_takes_over_a_handmade_release_0_3(
     hosts.on("c", HANDMADE, str(old), sysconfig.get_path("purelib"), hosts.rig.address("c"))
     assert "/opt/meshswarm" == running(hosts, "c")
 
-    hosts.on("c", '"$1" -m meshswarm install --yes --wheels "$2"', sys.executable, wheels)
+    install = 'cd "$1"; "$2" -m meshswarm install --yes --wheels "$3"'
+    hosts.on("c", install, str(ROOT), sys.executable, wheels)
 
     assert this_build().name in running(hosts, "c")
     assert "/opt/meshswarm" == hosts.on("c", "readlink /opt/meshswarm/previous")

@@ -1,7 +1,6 @@
 """Plan the removal of meshswarm from a host. Volumes stay."""
 
 from collections.abc import Iterator
-from itertools import chain
 from pathlib import PurePosixPath
 from shlex import join
 
@@ -34,9 +33,9 @@ def against_uninstall(name: str, view: View | None) -> Iterator[str]:
     be asked from this host."""
     if view is None or any(node.name != name for node in view.nodes.values()):
         yield f"{name} is a member of a cluster: `meshswarm node leave` moves its tasks away first"
-    elif names := sorted(
-        one.spec.name for one in chain(view.services.values(), view.jobs.values())
-    ):
+        return
+    names = [one.spec.name for one in view.services.values()]
+    if names := sorted({*names, *(one.spec.name for one in view.jobs.values())}):
         yield f"{name} is the last node, and still has {listed(names)}: remove them first"
 
 

@@ -97,8 +97,8 @@ def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None
                 switched.append(host)
             host.carry_out(partial(_turn, goal=job.goal), job)
             before = health.view.nodes.get(member.id) if restarts else None
-            times = {"timeout_s": timeout_s, "steady_s": STEADY_S if restarts else 0.0}
-            ask(partial(until_working, member=member, before=before, **times))
+            wait = partial(until_working, member=member, before=before, timeout_s=timeout_s)
+            ask(partial(wait, steady_s=STEADY_S if restarts else 0.0))
             job.tell(info(f"{host.name}: {member.name} works with {job.goal.build}"))
     except MeshswarmError as error:
         error.hint = way_back([host.name for host in switched])
