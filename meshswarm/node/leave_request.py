@@ -1,6 +1,6 @@
 """Let the command line ask this host's node to leave the cluster.
 
-A host that has joined has no client context, so its command line cannot speak to the managers, but
+The host of a worker has no client context, so its command line cannot speak to the managers, but
 its node can. The request is a file in the data directory, where only the owner of the node can
 write. The node looks for it once a second, and replaces it by the answer of the cluster.
 """
