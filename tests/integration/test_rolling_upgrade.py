@@ -87,7 +87,9 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
 
 
 @pytest.mark.long
-def test_beside_managers_of_release_0_3_a_shutdown_is_a_restart(tmp_path: Path) -> None:
+def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_restart(
+    tmp_path: Path,
+) -> None:
     old = released(tmp_path / "old", COMMITS["0.3.0.dev0"])
     release = {**PATIENT, "PYTHONPATH": str(old), "PYTHONSAFEPATH": "1"}
 
@@ -102,6 +104,8 @@ def test_beside_managers_of_release_0_3_a_shutdown_is_a_restart(tmp_path: Path) 
         hosts.settings, hosts.wrapper = PATIENT, []
         hosts.start(name)
         eventually(partial(is_back, dev, name))
+        as_root = ("--context", str(hosts.directory / f"{name}.toml"), "node", "ls")
+        eventually(lambda: dev.try_(*as_root).returncode == 0)
         upgraded = hosts.processes.pop(name)
         upgraded.send_signal(signal.SIGPWR)
         assert upgraded.wait(timeout=30) == 0

@@ -3,6 +3,7 @@
 import logging
 import os
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from tests.rig.test_hosts import NAMES, PATIENT, PORT, SERVICE, Visitors, leader, states, web
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
-from tools.rig.fleet import Fleet, fleet
+from tools.rig.fleet import Fleet, Running, fleet
 
 pytestmark = pytest.mark.engines
 
@@ -20,6 +21,15 @@ log = logging.getLogger(__name__)
 
 PUBLISHED = f'    ports: ["{PORT}:80"]\n'
 CHECKED = '    healthcheck: {test: ["CMD", "wget", "-qO-", "http://127.0.0.1/"], interval: 1s}\n'
+CALLERS = f"""
+  caller:
+    image: {IMAGE}
+    command: sh -c 'while :; do timeout 2 wget -qO- http://web/ || echo failed; sleep 0.1; done'
+    stop_signal: SIGKILL
+    deploy: {{mode: global}}
+"""
+"""Tasks that call `web` by name. A published port prefers its own host's replica; names do not."""
+
 ALL_READY = dict.fromkeys(NAMES, "ready")
 
 
@@ -42,11 +52,20 @@ def dev(hosts: Fleet) -> Iterator[Dev]:
     eventually(lambda: not hosts.running(SERVICE))
 
 
+def calls(hosts: Fleet, callers: list[Running]) -> Counter[str]:
+    """Count the answers that these tasks have got, and their failures."""
+    logs = (hosts.engines[one.host].docker("logs", one.id) for one in callers)
+    return Counter(line for text in logs for line in text.split())
+
+
 def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
     """Reboot the host while the others get requests. None is repeated, and none may fail."""
     addresses = [hosts.rig.address(name) for name in NAMES if name != host]
     with Visitors(addresses, tries=1).visiting() as first:
         eventually(lambda: len(first.pages) > 30)
+    callers = [one for one in hosts.running("t_caller") if one.host != host]
+    eventually(lambda: all(calls(hosts, [one])["one"] > 10 for one in callers))
+    before = calls(hosts, callers)
     with Visitors(addresses, tries=1, pause_s=0.02).visiting() as visitors:
         began_s = time.monotonic()
         assert hosts.stop_node(host) == 0
@@ -59,14 +78,16 @@ def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
         hosts.boot(host)
         eventually(lambda: states(dev) == ALL_READY)
     log.info("answers=%d failed=%d stop=%.1fs", len(visitors.pages), len(visitors.failed), took_s)
-    assert [] == visitors.failed
+    by_name = calls(hosts, callers) - before
+    log.info("calls by name: %s", by_name)
+    assert ([], {"one"}) == (visitors.failed, set(by_name))
     assert "shut down" in listed
     assert "gets no answer" not in listed
 
 
 @pytest.mark.long
 def test_the_leader_reboots_with_a_replica_on_each_host(hosts: Fleet, dev: Dev) -> None:
-    dev.deploy(web(3, more=PUBLISHED + CHECKED))
+    dev.deploy(web(3, more=PUBLISHED + CHECKED + CALLERS))
     host = leader(dev)
     reboot_among_visitors(hosts, dev, host)
     assert [host != one.host for one in hosts.running(SERVICE)] == 3 * [True]
@@ -80,7 +101,7 @@ def test_the_leader_reboots_with_a_replica_on_each_host(hosts: Fleet, dev: Dev) 
 def test_a_single_replica_serves_until_its_slow_successor_does(
     hosts: Fleet, dev: Dev, check: str
 ) -> None:
-    dev.deploy(web(1, "late; sleep 2; echo one", PUBLISHED + check))
+    dev.deploy(web(1, "late >&2; sleep 2; echo one", PUBLISHED + check + CALLERS))
     [before] = hosts.running(SERVICE)
     reboot_among_visitors(hosts, dev, before.host)
 
@@ -91,7 +112,9 @@ def test_global_tasks_leave_the_traffic_and_data_stays(hosts: Fleet, dev: Dev) -
   db: {{image: {IMAGE}, command: sleep 1000, stop_signal: SIGKILL, volumes: ["data:/data"]}}
 volumes: {{data: }}
 """
-    dev.deploy(web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global") + db)
+    dev.deploy(
+        web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global") + CALLERS + db
+    )
     [before] = hosts.running("t_db")
     reboot_among_visitors(hosts, dev, before.host)
     eventually(lambda: [one.host for one in hosts.running("t_db")] == [before.host])

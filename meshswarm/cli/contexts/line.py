@@ -5,6 +5,7 @@ each manager is [name, address, public key]. Keys take 32 bytes. Later versions 
 end of an array.
 """
 
+import os
 import struct
 from pathlib import Path
 
@@ -71,7 +72,7 @@ def context_in(file: Path) -> PortableContext:
     if (whole := line_in(file)) is not None:
         return whole
     if is_node_file(file):
-        settings = load_settings(file, {})
+        settings = load_settings(file, os.environ)
         managers, number = managers_of(settings), saved_number(settings.node.data_dir)
         own = root_key(keys.load(settings.key_file), number)
         return PortableContext(cluster=settings.cluster, client="root", keys=own, managers=managers)

@@ -1,5 +1,6 @@
 """Make a client context from the settings and the key of this host's manager."""
 
+import os
 import tomllib
 from os.path import isfile
 from pathlib import Path
@@ -22,7 +23,7 @@ def is_node_file(file: Path) -> bool:
 def is_manager(file: Path) -> bool:
     """Return whether the node with these settings is a manager now."""
     try:
-        return bool(managers_of(load_settings(file, {})))
+        return bool(managers_of(load_settings(file, os.environ)))
     except MeshswarmError:
         return False
 
