@@ -5,6 +5,7 @@ import time
 
 from attrs import frozen
 
+from meshswarm.actions.hosts.facts import HostNode
 from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable, WaitTimedOut
@@ -95,7 +96,7 @@ async def health_of(client: Client) -> Health:
 
 
 async def until_working(
-    client: Client, member: Member, before: Node | None, *, timeout_s: float, steady_s: float = 0.0
+    client: Client, node: HostNode, before: Node | None, *, timeout_s: float, steady_s: float = 0.0
 ) -> None:
     """Wait until the node has worked for `steady_s`, as `Health.trouble_of` judges it.
 
@@ -104,7 +105,10 @@ async def until_working(
     deadline, since = time.monotonic() + timeout_s, None
     while True:
         try:
-            trouble = (await health_of(client)).trouble_of(member.id, before)
+            health = await health_of(client)
+            # The first leader of a new cluster takes a moment to record its members.
+            member = health.members.get(node.public_key)
+            trouble = health.trouble_of(member.id, before) if member else "it is not a member"
         except Unavailable as error:
             trouble = error.message
         since = None if trouble else since or time.monotonic()
@@ -112,7 +116,7 @@ async def until_working(
             return
         if trouble and time.monotonic() >= deadline:
             raise WaitTimedOut(
-                f"{member.name} does not work after {timeout_s:g} s: {trouble}",
+                f"{node.name} does not work after {timeout_s:g} s: {trouble}",
                 details=["`journalctl --unit meshswarm` on its host may say why"],
             )
         await asyncio.sleep(LOOK_S)

@@ -11,11 +11,11 @@ from attrs import frozen
 from meshswarm.actions.events import Tell, info
 from meshswarm.actions.hosts import facts as looking
 from meshswarm.actions.hosts.build import Wheels
-from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.shell import Passwords, Shell
 from meshswarm.actions.hosts.steps import Feed, Goal, Step, prepare
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Invalid, MeshswarmError
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 
 T = TypeVar("T")
 
@@ -74,6 +74,13 @@ class Host:
         self._ssh_address = words[-2]
         shell.become_root(passwords)
         self.facts = self._look()
+
+    @property
+    def node(self) -> HostNode:
+        """Return the host's node. Raises `NotFound` if it has none."""
+        if self.facts.node is None:
+            raise NotFound("the host has no node", where=self.name)
+        return self.facts.node
 
     def _look(self) -> Facts:
         output = self.shell.run(looking.SCRIPT, "look at the host")

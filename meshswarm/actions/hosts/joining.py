@@ -14,7 +14,7 @@ from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
-from meshswarm.errors import Invalid, NotFound
+from meshswarm.errors import Invalid
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
@@ -223,13 +223,5 @@ def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
 
 def await_node(host: Host, job: Job, ask: Ask, timeout_s: float) -> None:
     """Wait until the host's node works."""
-    node = host.facts.node
-    joined = ask(health_of).members.get(node.public_key) if node else None
-    if joined is None:
-        raise NotFound(
-            "the host's node is no member of the cluster",
-            where=host.name,
-            hint="if it was removed, run `meshswarm uninstall` there, and add it again",
-        )
-    ask(lambda client: until_working(client, joined, None, timeout_s=timeout_s))
-    job.tell(info(f"{host.name}: {joined.name} is ready"))
+    ask(partial(until_working, node=host.node, before=None, timeout_s=timeout_s))
+    job.tell(info(f"{host.name}: {host.node.name} is ready"))

@@ -64,7 +64,7 @@ def _turn(facts: Facts, goal: Goal) -> list[Step]:
 
 
 def _member(host: Host, health: Health) -> Member:
-    member = health.members.get(host.facts.node.public_key) if host.facts.node else None
+    member = health.members.get(host.node.public_key)
     if member is None:
         raise Conflict("the host's node has left the cluster", where=host.name)
     return member
@@ -97,7 +97,7 @@ def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None
                 switched.append(host)
             host.carry_out(partial(_turn, goal=job.goal), job)
             before = health.view.nodes.get(member.id) if restarts else None
-            wait = partial(until_working, member=member, before=before, timeout_s=timeout_s)
+            wait = partial(until_working, node=host.node, before=before, timeout_s=timeout_s)
             ask(partial(wait, steady_s=STEADY_S if restarts else 0.0))
             job.tell(info(f"{host.name}: {member.name} works with {job.goal.build}"))
     except MeshswarmError as error:

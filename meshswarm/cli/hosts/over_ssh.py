@@ -121,7 +121,7 @@ def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choic
 def _remember(cluster_id: str, hosts: Iterable[Host], chosen: Choices, *, is_manager: bool) -> None:
     """Save how ssh reaches these hosts, and for new managers, whether that is the only way."""
     before = known.load(cluster_id)
-    nodes = {host.name: host.facts.node for host in hosts if host.facts.node is not None}
+    nodes = {host.name: host.node for host in hosts}
     is_hidden = is_manager and not known.is_reached(node.address for node in nodes.values())
     if is_hidden and not before.needs_tunnel:
         say("note: this machine does not reach the managers' port, so commands go through ssh")

@@ -81,6 +81,7 @@ class Cluster:
 class FakeHost:
     def __init__(self, facts, cluster=None, unreached=()):
         self.name, self.facts = f"root@{facts.hostname}", facts
+        self.node = facts.node
         self._cluster, self._unreached = cluster, unreached
 
     def reached(self, addresses):
@@ -164,6 +165,18 @@ def test_a_host_of_another_cluster_is_not_upgraded():
     cluster.hosts.append(FakeHost(member_facts("x"), cluster))
     with pytest.raises(Conflict, match="root@x: it has no node of this cluster"):
         cluster.upgrade()
+
+
+def test_the_first_node_is_awaited_until_its_leader_has_recorded_the_members(monkeypatch):
+    cluster = Cluster("a")
+    views = [View(), cluster.ask(Cluster.read)]
+
+    async def read(*_):
+        return views.pop(0)
+
+    monkeypatch.setattr(cluster, "read", read)
+    joining.await_node(cluster.hosts[0], JOB, cluster.ask, timeout_s=60.0)
+    assert [] == views
 
 
 def servers(unreached=(), **facts):
