@@ -129,7 +129,6 @@ class Netserver:
         """Replace the process. The new one ends unless it gets a request on `first`."""
         directory = self._directory
         with first, self._replacing, contextlib.ExitStack() as stack:
-            directory.kill()
             descriptors = (stack.enter_context(directory.listen()).fileno(), first.fileno())
             arguments = (directory.path.parent, self._dns_port, *descriptors)
             command = [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
@@ -152,6 +151,8 @@ class Netserver:
                 except (FileNotFoundError, subprocess.CalledProcessError) as error:
                     log.warning("the netserver starts without a scope of its own: %s", error)
             done = done or run(command)
+            # Only now, so that names and ports are served while the new process loads.
+            directory.end_process()
             directory.note(int(done.stdout.split()[-1]), __version__)
 
 

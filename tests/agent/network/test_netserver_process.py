@@ -104,6 +104,20 @@ async def test_an_unfit_process_is_replaced(
         assert await leads(port, target)
 
 
+async def test_an_older_process_serves_until_its_successor_has_loaded(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    port = free_port()
+    with listening() as target:
+        served = forwarding(port, target)
+        await Netserver(data_dir).serve(served)
+        Directory(data_dir).note(process_of(data_dir).pid, "0.0.1")
+        monkeypatch.setattr(netserver_client, "PROGRAM", "does_not_load")
+        with pytest.raises(OSError, match="cannot start the netserver"):
+            await Netserver(data_dir).serve(served)
+        assert await leads(port, target)
+
+
 async def test_the_process_ends_with_its_directory(data_dir: Path) -> None:
     port = free_port()
     with listening() as target:

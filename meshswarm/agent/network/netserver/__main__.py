@@ -6,18 +6,27 @@ listening socket for requests, and the connection with the first request.
 
 import os
 import sys
+from importlib import import_module
+from pathlib import Path
+
+from meshswarm.agent.network.netserver import messages, server
+from meshswarm.agent.network.netserver.directory import Directory
+from meshswarm.formats import codec
+from meshswarm.network.served import Served
 
 
 def main() -> None:
     """Fork, so that the netserver is not a child that the agent would have to reap."""
     data_dir, *numbers = sys.argv[1:]
+    if Directory(Path(data_dir)).running_release() is not None:
+        # Its predecessor ends once the process id is printed, so load all that serving needs first.
+        import_module("meshswarm.agent.network.netserver.resolver")
+        codec.decode(messages.encode_served(Served()), Served)
     if pid := os.fork():
         os.write(1, b"%d\n" % pid)
         os._exit(0)
     os.setsid()
     os.dup2(2, 1)  # the agent reads standard output until its end
-
-    from meshswarm.agent.network.netserver import server
 
     server.run(data_dir, *map(int, numbers))
 

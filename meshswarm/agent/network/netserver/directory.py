@@ -51,6 +51,12 @@ class Directory:
         return noted[1] if noted and noted[0].is_alive else None
 
     def kill(self) -> None:
+        """End the netserver, if one runs, and remove its socket."""
+        if self.noted() is not None:
+            self.end_process()
+            (self.path / "socket").unlink(missing_ok=True)
+
+    def end_process(self) -> None:
         """End the netserver, if one runs, and wait until its ports are free."""
         noted = self.noted()
         if noted is None:
@@ -61,7 +67,6 @@ class Directory:
             with contextlib.suppress(ChildProcessError):  # it is our child if we are process 1
                 os.waitpid(mark.pid, os.WNOHANG)
         self._process.unlink(missing_ok=True)
-        (self.path / "socket").unlink(missing_ok=True)
 
     def listen(self) -> socket.socket:
         """Create the directory, which only our user may enter, and a new socket in it."""
