@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm import __version__
 from meshswarm.actions.hosts import facts
 from meshswarm.actions.hosts.build import Wheels, this_build
 from meshswarm.actions.hosts.layout import GO_BACK, UNIT
@@ -36,6 +37,9 @@ pytestmark = [
 
 NAMES = ("a", "b", "c")
 
+CALL = "wget -qO- http://web/"
+"""It gets a second try, because no netserver answers names between the old one and the new one."""
+
 STACK = f"""
 services:
   web:
@@ -44,6 +48,10 @@ services:
     stop_grace_period: 100ms
     ports: ["{PORT}:80"]
     deploy: {{replicas: 3}}
+  caller:
+    image: {IMAGE}
+    command: [sh, -c, "while sleep 0.05; do {CALL} || (sleep 1; {CALL}) || echo FAILED; done"]
+    stop_grace_period: 100ms
 """
 
 APT_GET = """#!/bin/sh
@@ -95,7 +103,7 @@ def running(hosts: Servers, name: str) -> str:
 
 
 def other_build(folder: Path, added: str) -> Path:
-    """Return a copy of this source tree with a further line in the node's code, and in its unit."""
+    """Return a copy of this source tree with another version, and a line more in node and unit."""
     for name in ("meshswarm", "config"):
         shutil.copytree(ROOT / name, folder / name)
     shutil.copy(ROOT / "pyproject.toml", folder)
@@ -104,6 +112,8 @@ def other_build(folder: Path, added: str) -> Path:
         ("config/meshswarm.service", "# new"),
     ):
         (folder / name).write_text(f"{(folder / name).read_text()}{line}\n")
+    version = folder / "meshswarm" / "__init__.py"
+    version.write_text(version.read_text().replace(__version__, f"{__version__}+other"))
     return folder
 
 
@@ -156,12 +166,18 @@ def test_an_upgrade_restarts_no_container_and_loses_no_request(
     with hosts.rig.entered(LAPTOP), (early := Visitors(addresses, 1, 0.02)).visiting():
         eventually(lambda: len(set(early.pages[-30:])) == 3)
     tree = other_build(tmp_path / "tree", "# another build")
+    earlier_calls = len(hosts.run("logs", "t_caller").splitlines())
 
     with hosts.rig.entered(LAPTOP), (visitors := Visitors(addresses, 1, 0.02)).visiting():
         hosts.run("cluster", "upgrade", "--wheels", wheels, "--yes", tree=tree)
 
     assert ([], 3) == (visitors.failed, len(set(visitors.pages))), f"of {len(visitors.pages)}"
-    assert (3, before) == (len(before), containers(hosts))
+    calls = hosts.run("logs", "t_caller").splitlines()[earlier_calls:]
+    assert (True, []) == (
+        len(calls) > 50,
+        [line for line in calls if "FAILED" in line],
+    )
+    assert (4, before) == (len(before), containers(hosts))
     (new,) = {running(hosts, name) for name in NAMES}
     assert (True, old) == (new != old, hosts.on("c", "readlink /opt/meshswarm/previous"))
     assert hosts.on("c", "cat /run/systemd/loaded").endswith("# new\n\n[Service]\nNice=1")

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from meshswarm.actions.hosts import shell
+from meshswarm.actions.hosts import known, shell
 from meshswarm.actions.hosts.shell import Done, Passwords, Shell, over_ssh
-from meshswarm.errors import Denied, Invalid, MeshswarmError
+from meshswarm.errors import Denied, Invalid, MeshswarmError, Unavailable
 
 SUDO = """#!/bin/sh
 echo "$*" >> "$0.calls"
@@ -63,3 +63,23 @@ def test_all_calls_of_ssh_share_one_connection_which_is_closed(monkeypatch):
     paths = [word for command in commands for word in command if "ControlPath" in word]
     assert (3, 1) == (len(paths), len(set(paths)))
     assert ["-O", "exit", "--", "ssh://root@a:2222"] == commands[-1][-4:]
+
+
+def test_a_tunnel_avoids_a_host_that_is_down_also_the_next_time(tmp_path, monkeypatch):
+    logins, down = [], {"root@a"}
+
+    def ssh(command, _feed=b""):
+        host = command[command.index("--") + 1]
+        logins.extend([] if "-O" in command else [host])
+        return Done(255, "", "No route to host") if host in down else Done(0, "", "")
+
+    monkeypatch.setattr(shell, "run_program", ssh)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    known.save("c1", known.KnownHosts(hosts={"a": "root@a", "b": "root@b"}, needs_tunnel=True))
+    for _ in range(2):
+        with known.route_to("c1") as route:
+            assert route("10.0.0.1:4747").startswith("127.0.0.1:")
+    assert ["root@a", "root@b", "root@b"] == logins
+    down.add("root@b")
+    with pytest.raises(Unavailable, match="root@b: No route to host"), known.route_to("c1"):
+        pass
