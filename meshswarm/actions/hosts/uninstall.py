@@ -10,13 +10,17 @@ from meshswarm.actions.hosts.steps import Step
 from meshswarm.formats.wording import listed
 from meshswarm.store.view import View
 
-BACKUPS = f"{DATA}/agent/volume-backups"
+_KEPT = "agent/volume-backups"
+BACKUPS = f"{DATA}/{_KEPT}"
 
 _DELETE_STATE = f"""[ -d {DATA} ] || exit 0
-find {DATA}/ -xdev -mindepth 1 ! -path {DATA}/agent ! -path {BACKUPS} ! -path '{BACKUPS}/*' -delete
-rmdir {BACKUPS} {DATA}/agent {DATA} 2>/dev/null || true
+cd {DATA}
+[ ! -d agent ] || find agent/ -xdev -mindepth 1 ! -path {_KEPT} ! -path '{_KEPT}/*' -delete
+rm -rf --one-file-system raft raft.*
+find . -maxdepth 1 ! -type d ! -xtype d -delete
+cd /; rmdir {BACKUPS} 2>/dev/null || true; rmdir {DATA}/agent {DATA} 2>/dev/null || true
 """
-"""Backups of volumes stay, with the folders above them."""
+"""Backups of volumes stay, and so do other folders, which a service may have mounted."""
 
 _DELETE_PROGRAM = f"""cd {HOME}
 [ ! -e pyvenv.cfg ] || rm -rf include lib lib64 pyvenv.cfg
@@ -37,6 +41,15 @@ def against_uninstall(name: str, view: View | None) -> Iterator[str]:
     names = [one.spec.name for one in view.services.values()]
     if names := sorted({*names, *(one.spec.name for one in view.jobs.values())}):
         yield f"{name} is the last node, and still has {listed(names)}: remove them first"
+
+
+def against_unknown_state(facts: Facts) -> Iterator[str]:
+    """Yield a reason if the host has the state of a node whose settings are somewhere else."""
+    if facts.node is None and facts.has_data:
+        yield (
+            f"{DATA} has the state of a node whose settings are not {facts.config}, "
+            "and that node may be a member of a cluster"
+        )
 
 
 def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:

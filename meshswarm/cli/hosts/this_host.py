@@ -14,7 +14,12 @@ from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.host import Host, Plan, refuse, words_of
 from meshswarm.actions.hosts.layout import DATA, HOME
 from meshswarm.actions.hosts.shell import Passwords, Shell
-from meshswarm.actions.hosts.uninstall import BACKUPS, against_uninstall, removal
+from meshswarm.actions.hosts.uninstall import (
+    BACKUPS,
+    against_uninstall,
+    against_unknown_state,
+    removal,
+)
 from meshswarm.cli.contexts.connection import ask, context_for
 from meshswarm.cli.hosts.dialogue import agree, ask_password, new_job
 from meshswarm.cli.hosts.options import Docker, DryRun, WheelFolder, Yes
@@ -74,16 +79,16 @@ def uninstall(
     if os.geteuid() != 0:
         raise Denied("only root can uninstall meshswarm", hint="sudo meshswarm uninstall")
     job, host = new_job(None, docker=False), Host(Shell(), Passwords(ask_password))
-    data_dir, warnings = DATA, []
+    data_dir, warnings, reasons = DATA, [], list(against_unknown_state(host.facts))
     if host.facts.node is not None:
         settings = load_settings(Path(host.facts.config), {})
         data_dir = str(settings.node.data_dir)
         stored = RosterFile(settings.node.data_dir).load()
         if stored is None or not stored.roster.is_removed:
             view = None if force else _view(options_of(ctx, None), settings)
-            reasons = () if force else against_uninstall(settings.node.name, view)
-            refuse((host, f"{reason}; `--force` skips this check") for reason in reasons)
+            reasons += against_uninstall(settings.node.name, view)
             warnings.append("this node's copy of the cluster's state and secrets is deleted")
+    refuse((host, f"{reason}; `--force` skips this check") for reason in reasons if not force)
     clear = shlex.join([sys.executable, "-m", "meshswarm.node.clear_host", host.facts.config])
     planner = partial(removal, data_dir=data_dir, clear=clear)
     plan = Plan(steps={host.name: words_of(planner(host.facts))}, warnings=warnings)
@@ -92,6 +97,8 @@ def uninstall(
         say("Volumes stay, and so do images and the system's packages: see `docker volume ls`.")
         if os.path.exists(BACKUPS):
             say(f"The backups of volumes stay in {BACKUPS}.")
+        if os.path.isdir(DATA) and (others := sorted(set(os.listdir(DATA)) - {"agent"})):
+            say(f"These stay in {DATA} too: {', '.join(others)}.")
         if data_dir != DATA:
             say(f"The data directory {data_dir} stays too, because it is not the usual one.")
         if not sys.prefix.startswith(HOME):
