@@ -139,7 +139,8 @@ def test_create_continues_after_a_failure_and_leaves_a_context(hosts: Servers, w
     assert "root@a: install meshswarm" not in done.stderr
     assert not any(secret in done.stdout + done.stderr for secret in (PASSWORD, "msj1", "msc1"))
     assert dict.fromkeys("ab", ("manager", "ready")) == roles(hosts)
-    assert 2 == hosts.run(*create).count("nothing to do")
+    reversed_order = (*create[:2], "anna@b", "root@a", *create[4:])
+    assert 2 == hosts.run(*reversed_order).count("nothing to do")
 
 
 def test_a_member_is_refused_for_another_cluster_and_for_uninstall(hosts: Servers) -> None:
@@ -193,7 +194,7 @@ def test_an_upgrade_stops_at_a_node_that_fails_and_the_way_back_works(
     failed = hosts.try_("cluster", "upgrade", "root@c", "--wheels", wheels, "--yes", tree=tree)
     assert 1 == failed.returncode, failed.stderr
     assert "this build is broken" in failed.stderr
-    assert failed.stderr.endswith(f"ssh -t root@c sudo {GO_BACK}\n")
+    assert failed.stderr.endswith(f"ssh -F {hosts.ssh_config} root@c {GO_BACK}\n")
 
     refused = hosts.try_("cluster", "upgrade", "root@a", "--wheels", wheels, "--yes", tree=tree)
     assert (6, True) == (refused.returncode, "would cost the majority" in refused.stderr)

@@ -3,6 +3,8 @@
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from packaging.version import InvalidVersion, Version
+
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import DATA, PORT, UNIT
 from meshswarm.actions.hosts.packages import docker_package, python_package
@@ -29,7 +31,7 @@ def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
     if goal.docker and not facts.has_docker and not docker_package(facts.installer, facts.system):
         lacking.append("Docker")
     if lacking:
-        yield f"install these yourself, since we know no packages for it: {', '.join(lacking)}"
+        yield f"install these yourself, since no packages are known for it: {', '.join(lacking)}"
     kept = goal.unit.splitlines()
     own = [one for one in facts.unit.splitlines() if one.startswith(_OWN_LINES) and one not in kept]
     if own:
@@ -43,8 +45,9 @@ def against_entry(
     """Yield the reasons why the host cannot get a node of this cluster; None is a new cluster."""
     if facts.node is not None and facts.node.cluster_id != cluster_id:
         yield (
-            f"it belongs to another cluster, {facts.node.cluster_name}: to take it out, run "
-            "`meshswarm node leave` and `meshswarm uninstall` there"
+            f"it belongs to another cluster, {facts.node.cluster_name}.\n"
+            "      To use that cluster from here, run `meshswarm client add NAME` on a manager.\n"
+            "      To take the host out, run `meshswarm node leave` and `meshswarm uninstall`."
         )
         return
     if facts.is_active:
@@ -54,8 +57,20 @@ def against_entry(
         yield f"a process listens on TCP port {PORT}: `ss -ltnp` shows which one"
     if facts.node is None and facts.has_data:
         yield f"{DATA} has the data of an earlier node: move it away"
-    if not facts.has_docker and not goal.docker and (not runtimes or "docker" in runtimes):
+    if goal.docker or (runtimes and "docker" not in runtimes):
+        return
+    if not facts.has_docker:
         yield "Docker is missing: install it, or add `--docker` for that of the distribution"
+    elif not facts.docker_runs:
+        yield "Docker does not run: start it, or add `--docker`"
+
+
+def is_newer(version: str, goal: Goal) -> bool:
+    """Return whether this version, which a node has reported, is later than that of the build."""
+    try:
+        return Version(version) > Version(goal.build.rpartition("-")[0])
+    except InvalidVersion:
+        return False  # the node has not reported yet
 
 
 def candidates(hosts: Mapping[str, Facts]) -> dict[str, list[str]]:

@@ -25,6 +25,7 @@ from meshswarm.errors import Invalid
 SCRIPT = rf"""set +e
 has() {{ command -v "$1" >/dev/null; }}
 echo "hostname=$(uname -n)"; echo "kernel=$(uname -s)"; echo "machine=$(uname -m)"
+echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 echo "bits=$(getconf LONG_BIT)"; echo "libc=$(getconf GNU_LIBC_VERSION)"
 (. /etc/os-release; echo "system=${{ID:-}} ${{VERSION_ID:-}}")
 has apt-get && has dpkg && echo installer=apt
@@ -91,6 +92,7 @@ class Facts:
     """The state of a host. Releases are named by their folders, and are empty if there is none."""
 
     hostname: str = ""
+    boot_id: str = ""
     kernel: str = "Linux"
     machine: str = "x86_64"
     is_64_bit: bool = True
@@ -133,7 +135,7 @@ class Facts:
 
 
 def facts_in(output: str, ssh_address: str = "") -> Facts:
-    """Return the facts in the output of `SCRIPT`. Other lines, such as greetings, are skipped.
+    """Return the facts in the output of `SCRIPT`. Other lines are skipped.
 
     :raises Invalid: if the host has settings that cannot be read.
     """
@@ -145,6 +147,7 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
     python_version, _, python = one["python"].partition(" ")
     return Facts(
         hostname=one["hostname"],
+        boot_id=one["boot"],
         kernel=one["kernel"],
         machine=one["machine"],
         is_64_bit=one["bits"] == "64",

@@ -41,6 +41,11 @@ class Health:
             if one.role is not MemberRole.CLIENT and not one.is_removed
         }
 
+    def version_of(self, node_id: NodeId) -> str:
+        """Return the version of meshswarm that the node has last reported, which may be empty."""
+        node = self.view.nodes.get(node_id)
+        return node.description.meshswarm_version if node else ""
+
     def trouble_of(self, node_id: NodeId, before: Node | None = None) -> str | None:
         """Return why the node does not work yet, or None if it does.
 

@@ -1,6 +1,6 @@
 """Look at a host, and run the steps of a plan on it."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from shlex import join
@@ -139,6 +139,16 @@ def refuse(reasons: Iterable[tuple[Host, str]]) -> None:
     """Raise `Conflict` with all these reasons, if there are any."""
     if details := [f"{host.name}: {reason}" for host, reason in reasons]:
         raise Conflict("nothing was changed, because of these obstacles", details=details)
+
+
+def repeated(hosts: Iterable[Host]) -> Iterator[tuple[Host, str]]:
+    """Yield each host that is an earlier one again, with the reason to refuse it."""
+    seen: dict[tuple[str, str], Host] = {}
+    for host in hosts:
+        # Clones share their name, and containers may share the id of the kernel's boot.
+        first = seen.setdefault((host.facts.boot_id, host.facts.hostname), host)
+        if first is not host:
+            yield host, f"it is the same host as {first.name}: name each host once"
 
 
 def words_of(steps: Iterable[Step]) -> list[str]:

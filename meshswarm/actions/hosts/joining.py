@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
@@ -15,7 +15,8 @@ from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.errors import Invalid
-from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.formats.wording import count
+from meshswarm.mesh.peers import Peer, PeerRole, check_address
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
@@ -55,7 +56,7 @@ def plan_cluster(
     :raises Conflict: with all obstacles.
     """
     if not 1 <= managers <= len(hosts):
-        raise Invalid(f"{len(hosts)} hosts cannot have {managers} managers")
+        raise Invalid(f"a cluster of {count(len(hosts), 'host')} cannot have {managers} managers")
     first = hosts[0].facts
     is_own = first.node is not None and (first.is_creating or first.node.cluster_id in begun)
     cluster_id = first.node.cluster_id if first.node and is_own else None
@@ -105,11 +106,22 @@ def plan_node(
     facts, health = host.facts, ask(health_of)
     reasons = list(checks.against_entry(facts, job.goal, cluster_id, runtimes))
     # A host with a key may have joined in an attempt that failed afterwards.
-    is_taken = not facts.has_key and facts.node_name in (m.name for m in health.members.values())
-    reasons += _against_name(host, is_taken=is_taken)
+    is_new, name = facts.node is None and not facts.has_key, facts.node_name
+    if is_new and name in (one.name for one in health.members.values()):
+        reasons.append(
+            f"the cluster has a node {name} already.\n"
+            f"      If this host replaces it, run `meshswarm node rm {name}` first.\n"
+            "      Otherwise rename this host: `hostnamectl set-hostname NAME`."
+        )
+    reasons += _against_name(host, is_taken=False)
     if not reasons and facts.node is not None and facts.node.public_key not in health.members:
         reasons.append("its node was removed from the cluster: run `meshswarm uninstall` there")
-    managers = [one.address for one in health.members.values() if one.role is MemberRole.MANAGER]
+    leading = [one for one in health.members.values() if one.role is MemberRole.MANAGER]
+    versions = sorted({health.version_of(one.id) for one in leading})
+    if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
+        later = " and ".join(versions)
+        reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
+    managers = [one.address for one in leading]
     reached = host.reached(managers)
     if not reached:
         source = " or ".join(addresses or facts.addresses)
@@ -118,7 +130,12 @@ def plan_node(
     own = _possible_addresses([host], addresses, health)[host]
     member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes))
     sources = [_ip_of(one.address) for one in health.members.values() if one.address]
-    return _entry({host: member}, job, sources)
+    entry = _entry({host: member}, job, sources)
+    joined = health.members.get(facts.node.public_key) if facts.node else None
+    if is_manager and joined is not None and joined.role is not MemberRole.MANAGER:
+        stays = f"{joined.name} stays a worker: `meshswarm node promote {joined.name}` changes that"
+        return evolve(entry, plan=evolve(entry.plan, warnings=[*entry.plan.warnings, stays]))
+    return entry
 
 
 def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
@@ -148,6 +165,8 @@ def _possible_addresses(
         elif named:
             own = [named[number]]
         possible[host] = [one if ":" in one else f"{one}:{PORT}" for one in own]
+        for address in possible[host]:
+            check_address(address, host.name)
     reason = "it has no IPv4 address of its own: name one with `--address`"
     refuse((host, reason) for host in hosts if not possible[host])
     return possible
@@ -188,16 +207,19 @@ def _entry(members: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) 
     return Entry(members, Plan(steps=planned, warnings=warnings))
 
 
-def begin(entry: Entry, job: Job) -> str:
-    """Install the build on all hosts, start the first node, and return its context as a line.
-
-    Call `end_beginning` once the context is saved.
-    """
+def begin(entry: Entry, job: Job) -> None:
+    """Install the build on all hosts, and start the first node."""
     prepare_all([host for host in entry.members if not host.facts.is_active], job)
     first, member = next(iter(entry.members.items()))
     first.carry_out(partial(steps.enter, goal=job.goal, member=member), job)
+
+
+def context_line(entry: Entry) -> str:
+    """Return the context of a cluster that has begun. Call `end_beginning` once it is saved."""
     script = f"{PROGRAM} context show {SETTINGS}/client.toml --line"
-    return first.shell.run(script, "read the context of the cluster").split()[-1]
+    return (
+        next(iter(entry.members)).shell.run(script, "read the context of the cluster").split()[-1]
+    )
 
 
 def end_beginning(entry: Entry) -> None:

@@ -21,9 +21,12 @@ _MARK = "meshswarm-script-follows"
 
 _READER = (
     f'l=; until [ "$l" = {_MARK} ]; do read -r l || exit 1; done; '
-    'read -r l; l=$(echo "$l" | base64 -d) && eval "$l"'
+    'echo "$l"; read -r l; l=$(echo "$l" | base64 -d) && eval "$l"'
 )
-"""Skips a password that sudo did not ask for, and runs the script on the next line."""
+"""Skips a password that sudo did not ask for, and runs the script on the next line.
+
+It prints the mark first, which separates the script's output from that of the login shell.
+"""
 
 _PRELUDE = """set -eu; umask 022; cd /
 export LC_ALL=C PATH="/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:$PATH"
@@ -119,7 +122,11 @@ class Shell:
         done = self._try(script, feed)
         if done.code != 0:
             raise MeshswarmError(f"cannot {purpose}", where=self.name, details=done.last_words)
-        return done.out
+        return done.out.split(f"{_MARK}\n", 1)[-1]
+
+    def line_for(self, program: str) -> str:
+        """Return the line with which the user runs this program of the host as root."""
+        return f"sudo {program}" if self._sudo else program
 
     def _try(self, script: str, feed: bytes = b"") -> Done:
         encoded = base64.b64encode((_PRELUDE + script).encode()).decode()
@@ -136,6 +143,7 @@ class Ssh(Shell):
     def __init__(self, destination: str, config: Path | None, control: Path, *more: str) -> None:
         super().__init__()
         self.name = destination
+        self._login = ["ssh", *(["-F", str(config)] if config else [])]
         options = {
             "ControlMaster": "auto",
             "ControlPath": '"{}"'.format(str(control).replace("%", "%%")),
@@ -143,7 +151,7 @@ class Ssh(Shell):
             "ServerAliveInterval": "30",
             "RemoteCommand": "none",
         }
-        self._ssh = ["ssh", "-T", *(["-F", str(config)] if config else [])]
+        self._ssh = [*self._login, "-T"]
         self._ssh += [f"-o{name}={value}" for name, value in options.items()]
         self._ssh += more
         self._forwarded: dict[str, str] = {}
@@ -156,6 +164,11 @@ class Ssh(Shell):
             self._checked("-O", "forward", "-L", f"{local}:{address}", "--", self.name)
             self._forwarded[address] = local
         return self._forwarded[address]
+
+    def line_for(self, program: str) -> str:
+        """Return the line with which the user runs this program of the host as root."""
+        terminal = ["-t"] if self._sudo else []
+        return f"{shlex.join([*self._login, *terminal, self.name])} {super().line_for(program)}"
 
     def close(self) -> None:
         """End the connection, if there is one."""
@@ -173,7 +186,7 @@ class Ssh(Shell):
                 "ssh has no connection",
                 where=self.name,
                 details=done.last_words,
-                hint=f"`ssh {shlex.quote(self.name)}` must work first",
+                hint=f"`{shlex.join([*self._login, self.name])}` must work first",
             )
         return done
 
@@ -186,7 +199,8 @@ def over_ssh(destination: str, config: Path | None, *options: str) -> Iterator[S
     """
     parts = destination.removeprefix("ssh://").split("@")
     is_plain = all(char.isalnum() or char in "@.-_:[]%/+" for char in destination)
-    if not is_plain or any(not part or part.startswith("-") for part in parts):
+    has_port = destination.count(":") == 1 and "//" not in destination  # ssh takes it for a name
+    if has_port or not is_plain or any(not part or part.startswith("-") for part in parts):
         raise Invalid(
             f"{destination!r} is not a valid host",
             hint="write HOST, USER@HOST or ssh://USER@HOST:PORT",

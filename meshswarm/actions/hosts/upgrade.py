@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from shlex import quote
 
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
@@ -44,6 +43,9 @@ def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> It
     if not facts.unit:
         yield "its node is not the service meshswarm: `meshswarm help upgrade` says what to do"
     yield from checks.against_install(facts, goal)
+    # An earlier release may not open the node's data.
+    if checks.is_newer(version := health.version_of(member.id), goal):
+        yield f"its node has the later version {version}: upgrade meshswarm on this machine first"
     # Nodes that do not work come first, and their upgrade may give the majority back.
     if steps.restart(facts, goal) and not may_repair:
         yield from filter(None, [health.against_restart(member.id)])
@@ -101,15 +103,15 @@ def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None
             ask(partial(wait, steady_s=STEADY_S if restarts else 0.0))
             job.tell(info(f"{host.name}: {member.name} works with {job.goal.build}"))
     except MeshswarmError as error:
-        error.hint = way_back([host.name for host in switched])
+        error.hint = way_back([host.shell.line_for(GO_BACK) for host in switched])
         raise
 
 
-def way_back(switched: Sequence[str]) -> str:
-    """Return what the user can do after a failure, when these hosts have the new release."""
+def way_back(lines: Sequence[str]) -> str:
+    """Return what the user can do after a failure. `lines` undo the hosts that were switched."""
     again = "the upgrade has stopped, and the same command continues it"
-    if not switched:
+    if not lines:
         return again
-    back = "Unless all managers have run a new version, these go back, one at a time:"
-    lines = [f"ssh -t {quote(name)} sudo {GO_BACK}" for name in reversed(switched)]
-    return "\n       ".join([f"{again}.", back, *lines])
+    limit = "You can go back until all managers have run a new version."
+    back = "To do so, run these lines, one at a time:"
+    return "\n       ".join([f"{again}.", limit, back, *reversed(lines)])

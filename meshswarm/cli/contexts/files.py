@@ -232,7 +232,10 @@ def current() -> Found:
             f"no context is chosen; there are: {', '.join(named)}",
             hint=f"meshswarm context use {named[0]}",
         )
-    hint = "name one with `--context PATH`, or start a cluster on this host with `meshswarm dev`"
+    hint = (
+        "name one with `--context PATH`, get one with `meshswarm client add NAME` on a manager,\n"
+        "       or start a cluster on this host with `meshswarm dev`"
+    )
     if isfile(node_file()):
         hint = "run the command as root on a manager, or `meshswarm client add NAME` there"
     raise NotFound(

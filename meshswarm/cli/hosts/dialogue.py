@@ -7,7 +7,7 @@ from getpass import getpass
 from pathlib import Path
 
 from meshswarm.actions.hosts.build import Wheels, this_build
-from meshswarm.actions.hosts.host import Host, Job, Plan
+from meshswarm.actions.hosts.host import Host, Job, Plan, refuse, repeated
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
 from meshswarm.actions.hosts.steps import Goal
@@ -41,12 +41,17 @@ def opened(destinations: Sequence[str], config: Path | None) -> Iterator[list[Ho
     """Yield these hosts with their facts. Their connections last as long as the block."""
     passwords = Passwords(ask_password)
     with ExitStack() as stack:
-        shells = [stack.enter_context(over_ssh(one, config)) for one in dict.fromkeys(destinations)]
+        shells = [stack.enter_context(over_ssh(one, config)) for one in destinations]
         hosts = []
         for shell in shells:
             say(f"{shell.name}: look at the host")
             hosts.append(Host(shell, passwords))
-        yield hosts
+        refuse(repeated(hosts))
+        try:
+            yield hosts
+        except KeyboardInterrupt:
+            say("interrupted: a step that has begun may still end; the same command continues")
+            raise
 
 
 def agree(plan: Plan, *, yes: bool, dry_run: bool) -> bool:

@@ -42,7 +42,8 @@ def create_cluster(
     """Make a cluster of these hosts, and a context with its name."""
     named.check_name(name)
     file = named_contexts().get(name)
-    begun = [context_in(file).cluster.id] if file else []
+    saved = context_in(file) if file else None
+    begun = [saved.cluster.id] if saved else []
     job = new_job(chosen.wheels, docker=chosen.docker)
     with opened(destinations, chosen.ssh_config) as hosts:
         if begun and (hosts[0].facts.node is None or hosts[0].facts.node.cluster_id not in begun):
@@ -61,7 +62,9 @@ def create_cluster(
         )
         if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
             return
-        context = context_of(decode(CONTEXT, joining.begin(entry, job)))
+        joining.begin(entry, job)
+        # Only the host that began the cluster has its context, and it may not be named first now.
+        context = saved or context_of(decode(CONTEXT, joining.context_line(entry)))
         named.add(name, context)
         joining.end_beginning(entry)
         asking = partial(ask, evolve(options, context=named_folder() / f"{name}.toml"))

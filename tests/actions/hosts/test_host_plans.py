@@ -1,6 +1,7 @@
 """From the facts of a host to refusals and steps."""
 
 import base64
+import subprocess
 
 import pytest
 from attrs import evolve
@@ -8,8 +9,8 @@ from attrs import evolve
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
-from meshswarm.actions.hosts.layout import HOME, RELEASES
-from meshswarm.actions.hosts.uninstall import against_uninstall, removal
+from meshswarm.actions.hosts.layout import DATA, HOME, RELEASES
+from meshswarm.actions.hosts.uninstall import against_uninstall, against_unknown_state, removal
 from meshswarm.errors import Invalid
 from tests.support.builders import node, service, view
 from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
@@ -18,7 +19,7 @@ BARE = evolve(EMPTY, python="", python_version="")
 DOCKER = evolve(GOAL, docker=True)
 
 
-def test_facts_are_read_between_greetings_and_the_address_of_ssh_comes_first():
+def test_facts_are_read_between_other_lines_and_the_address_of_ssh_comes_first():
     settings = b'[node]\nname="a"\n[cluster]\nid="c1"\n[[peers]]\nname="a"\npublic_key="k"\n'
     lines = ["Welcome!", "hostname=a.example.org", "bits=64", "libc=glibc 2.36", "current="]
     lines += ["address=10.0.0.1", "address=169.254.0.1", "address=192.0.2.1", f"handmade={HOME}"]
@@ -87,6 +88,12 @@ def test_docker_is_installed_only_on_request_and_plain_processes_need_none():
     assert wanted == words_of(steps.install(facts, DOCKER))[:2]
 
 
+def test_a_docker_that_is_stopped_is_an_obstacle_unless_it_may_be_started():
+    facts = evolve(EMPTY, docker_runs=False)
+    assert "Docker does not run" in next(checks.against_entry(facts, GOAL, None, ()))
+    assert [] == list(checks.against_entry(facts, DOCKER, None, ()))
+
+
 def test_a_plan_leaves_out_what_is_done():
     before, done = member_facts("a"), installed(member_facts("a"))
     unpacked = evolve(before, releases=done.releases)
@@ -128,3 +135,21 @@ def test_only_a_last_node_without_services_may_be_uninstalled():
 def test_uninstall_leaves_a_data_directory_of_the_users_choice():
     scripts = [step.script for step in removal(member_facts("a"), "/srv", "clear")]
     assert not any("/srv" in script or "/var/lib" in script for script in scripts)
+
+
+def test_uninstall_refuses_the_state_of_a_node_whose_settings_it_does_not_find():
+    assert "may be a member" in next(against_unknown_state(evolve(EMPTY, has_data=True)))
+    for facts in (EMPTY, evolve(member_facts("a"), has_data=True)):
+        assert [] == list(against_unknown_state(facts))
+
+
+@pytest.mark.parametrize("kept", [[], ["agent/volume-backups/shop/one", "postgres/base/1"]])
+def test_uninstall_deletes_only_the_nodes_own_folders(tmp_path, kept):
+    data = tmp_path / "data"
+    for name in ("owner", "agent/process/x", "raft/log", "raft.outdated-1/log", *kept):
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).touch()
+    (step,) = removal(evolve(EMPTY, has_data=True), DATA, "clear")
+    subprocess.run(["sh", "-euc", step.script.replace(DATA, str(data))], cwd=tmp_path, check=True)
+    assert kept == sorted(str(one.relative_to(data)) for one in data.rglob("*") if one.is_file())
+    assert bool(kept) == data.exists()

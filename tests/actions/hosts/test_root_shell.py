@@ -1,6 +1,7 @@
 """Scripts, their input and passwords reach a shell, and never a command line."""
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -47,7 +48,28 @@ def test_a_script_ends_at_its_first_failure_and_only_its_errors_are_shown():
     assert ("why",) == raised.value.details
 
 
-@pytest.mark.parametrize("host", ["-v", "root@-v", "ssh://-v", "", "root@", "a b", "a;b", "$(a)"])
+@pytest.mark.parametrize("greeting", ["Welcome\n", "no end of line", "hostname=other\n"])
+def test_the_greeting_of_a_login_shell_is_no_part_of_the_output(greeting):
+    class Noisy(Shell):
+        def _start(self, command, feed):
+            return super()._start(
+                ["sh", "-c", 'printf %s "$0"; exec "$@"', greeting, *command], feed
+            )
+
+    assert "0\n" == Noisy().run("echo 0", "count")
+
+
+def test_a_line_for_the_user_has_the_config_of_ssh_and_sudo_only_where_it_is_needed(monkeypatch):
+    for uid, line in (("0", "a /bin/back"), ("1000", "-t a sudo /bin/back")):
+        monkeypatch.setattr(shell, "run_program", lambda *_, uid=uid: Done(0, uid, ""))
+        with over_ssh("a", Path("/my config")) as remote:
+            remote.become_root(Passwords(str))
+            assert f"ssh -F '/my config' {line}" == remote.line_for("/bin/back")
+
+
+@pytest.mark.parametrize(
+    "host", ["-v", "root@-v", "ssh://-v", "", "root@", "a b", "a;b", "$(a)", "root@a:2222"]
+)
 def test_a_host_that_ssh_could_misread_is_refused_before_ssh_runs(host, monkeypatch):
     monkeypatch.delattr(shell, "run_program")
     with pytest.raises(Invalid, match="not a valid host"), over_ssh(host, None):

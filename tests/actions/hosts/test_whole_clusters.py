@@ -1,13 +1,15 @@
 """The order and the guards of `cluster create` and `cluster upgrade`, on hosts that are values."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.hosts import health, joining, upgrade
-from meshswarm.actions.hosts.host import Job
+from meshswarm.actions.hosts.host import Job, repeated
+from meshswarm.actions.hosts.shell import Ssh
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.member import Member, MemberRole
@@ -26,6 +28,7 @@ class Cluster:
 
     def __init__(self, managers="abc"):
         self.managers, self.restarted, self.down, self.lag = managers, [], set(), {}
+        self.description = WITH_DOCKER
         self.after_restart = {}
         """Changes of a node's row that its restart brings."""
         self.hosts = [FakeHost(member_facts(name), self) for name in f"{managers}w"]
@@ -34,11 +37,13 @@ class Cluster:
         names = f"{self.managers}w"
         roles = {name: MemberRole.WORKER if name == "w" else MemberRole.MANAGER for name in names}
         members = {n: Member(id=n, name=n, role=roles[n], public_key=n.encode()) for n in names}
+        members = {n: evolve(one, address=f"{n}:4747") for n, one in members.items()}
         return View(nodes=Map({n: self._node(n) for n in names}), members=Map(members))
 
     def _node(self, name):
         state = NodeState.DOWN if name in self.down else NodeState.READY
-        row = Node(id=name, name=name, role=NodeRole.WORKER, state=state, description=WITH_DOCKER)
+        row = Node(id=name, name=name, role=NodeRole.WORKER, state=state)
+        row = evolve(row, description=self.description)
         if name not in self.restarted:
             return row
         return evolve(row, **{"incarnation": 1, **self.after_restart.get(name, {})})
@@ -81,6 +86,7 @@ class Cluster:
 class FakeHost:
     def __init__(self, facts, cluster=None, unreached=()):
         self.name, self.facts = f"root@{facts.hostname}", facts
+        self.shell = Ssh(self.name, None, Path("unused"))
         self.node = facts.node
         self._cluster, self._unreached = cluster, unreached
 
@@ -148,7 +154,7 @@ def test_an_upgrade_stops_at_the_first_node_that_does_not_work_with_the_way_back
         cluster.upgrade()
     assert ["w", "b"] == cluster.restarted
     lines = [line.strip() for line in raised.value.hint.splitlines()[-2:]]
-    assert [f"ssh -t root@{name} sudo /opt/meshswarm/go-back" for name in "bw"] == lines
+    assert [f"ssh root@{name} /opt/meshswarm/go-back" for name in "bw"] == lines
 
 
 def test_an_upgrade_that_is_run_again_does_not_pass_a_node_that_still_fails():
@@ -165,6 +171,37 @@ def test_a_host_of_another_cluster_is_not_upgraded():
     cluster.hosts.append(FakeHost(member_facts("x"), cluster))
     with pytest.raises(Conflict, match="root@x: it has no node of this cluster"):
         cluster.upgrade()
+
+
+@pytest.mark.parametrize("version", ["0.4.1", "0.10.0.dev0"])
+def test_a_machine_with_an_earlier_version_neither_upgrades_nor_adds_hosts(version):
+    cluster = Cluster()
+    cluster.description = evolve(WITH_DOCKER, meshswarm_version=version)
+    with pytest.raises(Conflict, match=f"root@w: its node has the later version {version}"):
+        cluster.upgrade()
+    with pytest.raises(Conflict, match=f"the managers run {version}"):
+        add(cluster, servers(hostname="new")[0])
+
+
+def add(cluster, host):
+    options = {"cluster_id": "c1", "addresses": ["10.0.0.9"], "runtimes": ()}
+    return joining.plan_node(host, JOB, cluster.ask, is_manager=True, **options).plan
+
+
+def test_a_worker_that_is_added_again_as_a_manager_is_told_of_promote():
+    cluster = Cluster()
+    assert [] == add(cluster, cluster.hosts[0]).warnings
+    assert "`meshswarm node promote w`" in add(cluster, cluster.hosts[-1]).warnings[0]
+
+
+def test_a_host_that_was_set_up_anew_is_told_how_to_replace_its_node():
+    with pytest.raises(Conflict, match="`meshswarm node rm a` first"):
+        add(Cluster(), FakeHost(EMPTY))
+
+
+def test_a_host_under_two_names_is_told_from_its_clone():
+    first, clone, again = (FakeHost(evolve(EMPTY, boot_id=boot)) for boot in "121")
+    assert [again] == [host for host, _ in repeated([first, clone, again])]
 
 
 def test_the_first_node_is_awaited_until_its_leader_has_recorded_the_members(monkeypatch):
@@ -221,6 +258,7 @@ def test_an_active_firewall_gets_its_lines_named():
         ({"hostname": "-a b"}, {"managers": 1}, "not valid for a node"),
         ({"addresses": ()}, {}, "name one with `--address`"),
         ({}, {"addresses": ["10.0.0.1"]}, "once for each host"),
+        ({}, {"addresses": ["a", "b", "c:x"]}, "not an address: 'c:x'"),
         ({}, {"managers": 4}, "cannot have 4 managers"),
     ],
 )
