@@ -46,6 +46,8 @@ COMMANDS = {
     "exec": "meshswarm.cli.tasks.execute:exec_",
     "cp": "meshswarm.cli.tasks.copy:cp",
     "doctor": "meshswarm.cli.doctor.command:doctor",
+    "install": "meshswarm.cli.hosts.this_host:install",
+    "uninstall": "meshswarm.cli.hosts.this_host:uninstall",
     "help": "meshswarm.cli.manual:help_",
     "context": "meshswarm.cli.contexts.commands:app",
     "cluster": "meshswarm.cli.cluster.commands:app",
@@ -121,7 +123,7 @@ def root(
     """Run the services of Compose files on a cluster of hosts.
 
     Try meshswarm on this host with `meshswarm dev`. To set up a cluster of several hosts, begin
-    with `meshswarm cluster init`.
+    with `meshswarm cluster create`.
     """
     options = ctx.obj
     assert isinstance(options, Options), "`main` makes the options"
@@ -140,6 +142,9 @@ def version() -> None:
 
 def main(arguments: Sequence[str] | None = None, connect: Connect = connection.connect) -> int:
     """Run one command, and return its exit code. `connect` connects to the cluster."""
+    if os.name == "nt":
+        say("error: on Windows, meshswarm needs WSL: run `wsl --install`, and install it there")
+        return 1
     if sys.flags.optimize:
         say("error: python -O drops the assertions that keep data safe; run without it")
         return 2

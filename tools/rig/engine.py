@@ -163,7 +163,7 @@ class Engine:
         environment = {**os.environ, "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE": "1"}
         with self.log.open("ab") as log:
             self._daemon = self._rig.spawn(
-                self.host, [*self._entering(), *command], log, environment=environment
+                self.host, [*self.entering(), *command], log, environment=environment
             )
 
     def kill(self) -> None:
@@ -222,10 +222,11 @@ class Engine:
         self._daemon = None
 
     def _inside(self, *command: str) -> str:
-        entered = [*self._entering(), *command]
+        entered = [*self.entering(), *command]
         return subprocess.run(entered, check=True, capture_output=True, text=True).stdout
 
-    def _entering(self) -> Sequence[str]:
+    def entering(self) -> Sequence[str]:
+        """Return the words before a command that is to run in all namespaces of the host."""
         assert self._first is not None, "it was booted"
         process = f"/proc/{self._first.pid}/ns"
         kinds = [f"--{kind}={process}/{name}" for kind, name in NAMESPACE_FILES.items()]

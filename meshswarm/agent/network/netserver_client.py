@@ -130,7 +130,6 @@ class Netserver:
         """Replace the process. The new one ends unless it gets a request on `first`."""
         directory = self._directory
         with first, self._replacing, contextlib.ExitStack() as stack:
-            directory.kill()
             descriptors = (stack.enter_context(directory.listen()).fileno(), first.fileno())
             arguments = (directory.path.parent, self._dns_port, *descriptors)
             command = [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
@@ -165,6 +164,7 @@ def start_apart(
                 name = directory.path.name
                 log.warning("the %s starts without a scope of its own: %s", name, error)
         done = done or run(command)
+    directory.end_process()  # only now, so that the old process serves while the new one loads
     directory.note(int(done.stdout.split()[-1]), __version__)
 
 

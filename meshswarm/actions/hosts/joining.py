@@ -1,0 +1,249 @@
+"""Begin a cluster on hosts, and add hosts to one."""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
+
+from attrs import evolve, frozen
+
+from meshswarm.actions.events import info
+from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts.health import Health, health_of, until_working
+from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
+from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
+from meshswarm.actions.hosts.steps import NewMember
+from meshswarm.client import Client
+from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.errors import Invalid
+from meshswarm.formats.wording import count
+from meshswarm.mesh.peers import Peer, PeerRole, check_address
+from meshswarm.model.member import MemberRole
+from meshswarm.model.node import NodeRole
+from meshswarm.settings import PeerRow
+
+TOKEN_S = 900.0
+"""How long the token for one host is valid."""
+
+
+@frozen
+class Entry:
+    """Hosts that have passed all checks, each with its place in the cluster."""
+
+    members: Mapping[Host, NewMember]
+    plan: Plan
+
+
+def default_managers(hosts: int) -> int:
+    """Return the number of managers for a new cluster. Two would survive no more than one."""
+    return 3 if hosts >= 3 else 1
+
+
+def plan_cluster(
+    hosts: Sequence[Host],
+    job: Job,
+    *,
+    name: str,
+    managers: int,
+    addresses: Sequence[str],
+    runtimes: Sequence[str],
+    begun: Collection[str],
+) -> Entry:
+    """Check the hosts of a new cluster, of which the first `managers` become managers.
+
+    `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
+    has created: a first host with one of these is continued.
+
+    :raises Conflict: with all obstacles.
+    """
+    if not 1 <= managers <= len(hosts):
+        raise Invalid(f"a cluster of {count(len(hosts), 'host')} cannot have {managers} managers")
+    first = hosts[0].facts
+    is_own = first.node is not None and (first.is_creating or first.node.cluster_id in begun)
+    cluster_id = first.node.cluster_id if first.node and is_own else None
+    names = Counter(host.facts.node_name for host in hosts)
+    refuse(
+        (host, reason)
+        for host in hosts
+        for reason in (
+            *checks.against_entry(host.facts, job.goal, cluster_id, runtimes),
+            *_against_name(host, is_taken=names[host.facts.node_name] > 1),
+        )
+    )
+    possible = _possible_addresses(hosts, addresses)
+    everywhere = [one for each in possible.values() for one in each]
+    reached = {host: host.reached(everywhere) for host in hosts} if len(hosts) > 1 else {}
+    members, unreached = {}, []
+    for number, host in enumerate(hosts):
+        others = [found for other, found in reached.items() if other is not host]
+        good = [one for one in possible[host] if all(one in found for found in others)]
+        if not good and number < managers:  # workers only open connections
+            unreached.append(host)
+        members[host] = NewMember(
+            address=(good or possible[host])[0],
+            is_manager=number < managers,
+            runtimes=tuple(runtimes),
+            begins="" if number else name,
+        )
+    sources = [_ip_of(member.address) for member in members.values()]
+    refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
+    return _entry(members, job, sources)
+
+
+def plan_node(
+    host: Host,
+    job: Job,
+    ask: Ask,
+    *,
+    cluster_id: str,
+    is_manager: bool,
+    addresses: Sequence[str],
+    runtimes: Sequence[str],
+) -> Entry:
+    """Check one more host for a running cluster.
+
+    :raises Conflict: with all obstacles.
+    """
+    facts, health = host.facts, ask(health_of)
+    reasons = list(checks.against_entry(facts, job.goal, cluster_id, runtimes))
+    # A host with a key may have joined in an attempt that failed afterwards.
+    is_new, name = facts.node is None and not facts.has_key, facts.node_name
+    if is_new and name in (one.name for one in health.members.values()):
+        reasons.append(
+            f"the cluster has a node {name} already.\n"
+            f"      If this host replaces it, run `meshswarm node rm {name}` first.\n"
+            "      Otherwise rename this host: `hostnamectl set-hostname NAME`."
+        )
+    reasons += _against_name(host, is_taken=False)
+    if not reasons and facts.node is not None and facts.node.public_key not in health.members:
+        reasons.append("its node was removed from the cluster: run `meshswarm uninstall` there")
+    leading = [one for one in health.members.values() if one.role is MemberRole.MANAGER]
+    versions = sorted({health.version_of(one.id) for one in leading})
+    if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
+        later = " and ".join(versions)
+        reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
+    managers = [one.address for one in leading]
+    reached = host.reached(managers)
+    if not reached:
+        source = " or ".join(addresses or facts.addresses)
+        reasons.append(f"it reaches no manager at {', '.join(managers)}: let {source} through")
+    refuse((host, reason) for reason in reasons)
+    own = _possible_addresses([host], addresses, health)[host]
+    member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes))
+    sources = [_ip_of(one.address) for one in health.members.values() if one.address]
+    entry = _entry({host: member}, job, sources)
+    joined = health.members.get(facts.node.public_key) if facts.node else None
+    if is_manager and joined is not None and joined.role is not MemberRole.MANAGER:
+        stays = f"{joined.name} stays a worker: `meshswarm node promote {joined.name}` changes that"
+        return evolve(entry, plan=evolve(entry.plan, warnings=[*entry.plan.warnings, stays]))
+    return entry
+
+
+def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
+    name, mend = host.facts.node_name, "`hostnamectl set-hostname NAME` changes it"
+    if is_taken:
+        yield f"another host has the name {name} too: {mend}"
+    try:
+        PeerRow(name=name, public_key=b"0" * 40, role=NodeRole.WORKER)
+    except ValueError as error:
+        yield f"its name is not valid for a node ({error}): {mend}"
+
+
+def _possible_addresses(
+    hosts: Sequence[Host], named: Sequence[str], health: Health | None = None
+) -> dict[Host, list[str]]:
+    """Return the `HOST:PORT` that each host could have, the best one first."""
+    if named and len(named) != len(hosts):
+        raise Invalid("give `--address` once for each host, in their order, or not at all")
+    found = checks.candidates({host.name: host.facts for host in hosts})
+    used = [_ip_of(one.address) for one in health.members.values()] if health else []
+    possible = {}
+    for number, host in enumerate(hosts):
+        # An address that begins like those of the members is most likely in their network.
+        own = sorted(found[host.name], key=lambda one: -_likeness(one, used))
+        if host.facts.node is not None and host.facts.node.address:
+            own = [host.facts.node.address]
+        elif named:
+            own = [named[number]]
+        possible[host] = [one if ":" in one else f"{one}:{PORT}" for one in own]
+        for address in possible[host]:
+            check_address(address, host.name)
+    reason = "it has no IPv4 address of its own: name one with `--address`"
+    refuse((host, reason) for host in hosts if not possible[host])
+    return possible
+
+
+def _likeness(address: str, others: Sequence[str]) -> int:
+    """Return how many leading numbers the address shares with the most similar other one."""
+    own = address.split(".")
+    shared = (n for one in others for n in range(4) if one.split(".")[:n] == own[:n])
+    return max(shared, default=0)
+
+
+def _ip_of(address: str) -> str:
+    return address.rpartition(":")[0]
+
+
+def _not_reached(host: Host, addresses: Sequence[str], sources: Sequence[str]) -> str:
+    reason = f"the other hosts do not reach it at {' or '.join(addresses)}"
+    if not host.facts.firewall:
+        return f"{reason}: open that port, or name other addresses with `--address`"
+    return f"{reason}, and {_firewall_advice(host, sources)}"
+
+
+def _firewall_advice(host: Host, sources: Sequence[str]) -> str:
+    others = [one for one in sources if one not in host.facts.addresses]
+    lines = checks.firewall_lines(host.facts.firewall, others)
+    return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines])
+
+
+def _entry(members: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -> Entry:
+    planned = {
+        host.name: words_of(steps.enter(host.facts, job.goal, member))
+        for host, member in members.items()
+    }
+    warnings = [
+        f"{host.name}: {_firewall_advice(host, sources)}" for host in members if host.facts.firewall
+    ]
+    return Entry(members, Plan(steps=planned, warnings=warnings))
+
+
+def begin(entry: Entry, job: Job) -> None:
+    """Install the build on all hosts, and start the first node."""
+    prepare_all([host for host in entry.members if not host.facts.is_active], job)
+    first, member = next(iter(entry.members.items()))
+    first.carry_out(partial(steps.enter, goal=job.goal, member=member), job)
+
+
+def context_line(entry: Entry) -> str:
+    """Return the context of a cluster that has begun. Call `end_beginning` once it is saved."""
+    script = f"{PROGRAM} context show {SETTINGS}/client.toml --line"
+    return (
+        next(iter(entry.members)).shell.run(script, "read the context of the cluster").split()[-1]
+    )
+
+
+def end_beginning(entry: Entry) -> None:
+    """Let nobody else take the cluster for one whose creation was interrupted."""
+    next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
+
+
+def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
+    """Give the host a node of the cluster, and start it."""
+
+    async def new_token(client: Client) -> str:
+        managers = [
+            Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
+            for m in await client.managers()
+        ]
+        token = JoinToken.new(managers)
+        role = NodeRole.MANAGER if member.is_manager else NodeRole.WORKER
+        await client.propose(token.command(role, uses=1, lifetime_s=TOKEN_S))
+        return token.line()
+
+    host.carry_out(partial(steps.enter, goal=job.goal, member=member), job, lambda: ask(new_token))
+
+
+def await_node(host: Host, job: Job, ask: Ask, timeout_s: float) -> None:
+    """Wait until the host's node works."""
+    ask(partial(until_working, node=host.node, before=None, timeout_s=timeout_s))
+    job.tell(info(f"{host.name}: {host.node.name} is ready"))
