@@ -137,16 +137,19 @@ def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Sce
             rule = ("INPUT", "-p", protocol, "--dport", "4747", "-j", "DROP")
             hosts.rig.run(host, "iptables", "-w", verb, *rule)
 
+    def restart_and_watch(host: str) -> None:
+        until_s = time.monotonic() + LEASE_S
+        hosts.kill_node(host)
+        hosts.start_node(host)
+        eventually(lambda: time.monotonic() > until_s or before != hosts.running("t_db"))
+
     hosts = scene.hosts
     scene.deploy("new", standby=True)
     owner, standby = scene.protected()
     before = hosts.running("t_db")
     filter_all("-I", "tcp")
     for host in (standby, owner):  # each must know the other from its own files
-        until_s = time.monotonic() + LEASE_S
-        hosts.kill_node(host)
-        hosts.start_node(host)
-        eventually(lambda at=until_s: time.monotonic() > at or before != hosts.running("t_db"))
+        restart_and_watch(host)
     assert before == hosts.running("t_db")
     filter_all("-I", "udp")
     eventually(lambda: not hosts.running("t_db"))

@@ -2,7 +2,7 @@
 
 No firewall needs a rule for them. Both nodes of a pair keep sending from the same port, so each
 host takes what arrives for an answer. A datagram is its sender's public key, and a box that only
-the two nodes can make and open. The box names the sender again, so it cannot be sent back.
+the two nodes can make and open.
 """
 
 import asyncio
@@ -12,11 +12,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from nacl.exceptions import CryptoError
-from nacl.public import Box, PrivateKey, PublicKey
-
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.volume_set import SetPeer
@@ -63,9 +61,9 @@ class OverlayDatagrams:
             self._is_changed.set()
 
     def _know(self, peers: list[SetPeer]) -> None:
-        self._peers, secret = peers, PrivateKey(raw(self._keys.secret))
+        self._peers, secret = peers, raw(self._keys.secret)
         self._ways = {
-            node_id_of(one.public_key): (one.address, Box(secret, PublicKey(raw(one.public_key))))
+            node_id_of(one.public_key): (one.address, PairBox(secret, raw(one.public_key)))
             for one in peers
         }
         self._address = self._ways.pop(self._keys.id, ("", None))[0]
@@ -75,7 +73,7 @@ class OverlayDatagrams:
         """Send a message, without waiting and without raising."""
         if node_id in self._ways:
             address, box = self._ways[node_id]
-            self._send(self._keys.public + box.encrypt(self._keys.public + data), address)
+            self._send(self._keys.public + box.seal(data), address)
 
     def _send(self, datagram: bytes, address: str) -> None:
         if self._socket is not None:
@@ -85,13 +83,12 @@ class OverlayDatagrams:
     def _receive(self, listener: socket.socket) -> None:
         try:
             datagram = listener.recv(4_096)
-            key, sealed = datagram[: len(self._keys.public)], datagram[len(self._keys.public) :]
-            sender = node_id_of(key)
-            data = self._ways[sender][1].decrypt(sealed)
-        except (OSError, LookupError, ValueError, CryptoError):  # empty, or not from a peer
+        except OSError:  # such as a wrong checksum
             return
-        if data.startswith(key):
-            self.on_message(sender, data.removeprefix(key))
+        key, sealed = datagram[: len(self._keys.public)], datagram[len(self._keys.public) :]
+        way = self._ways.get(sender := node_id_of(key))
+        if way is not None and (data := way[1].open(sealed)) is not None:
+            self.on_message(sender, data)
 
     async def run(self) -> None:
         """Receive messages until cancelled. Raises `OSError` if the port is taken."""
