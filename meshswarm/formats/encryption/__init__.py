@@ -1,1 +1,1 @@
-"""Encrypt what a node keeps on its disk: data keys, the file that holds them, encrypted files."""
+"""Encrypt what a node keeps on its disk (data keys, their file, other files), and its datagrams."""
