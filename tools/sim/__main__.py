@@ -10,6 +10,7 @@ from functools import partial
 from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
+from tools.sim.standby import run as standby_run
 
 PROGRESS_EVERY_S = 60
 """Seconds between two progress lines of a long batch."""
@@ -108,9 +109,9 @@ def parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--world",
-        choices=("bare", "whole", "ideal"),
-        help="bare: only managers; whole: also agents and tasks; ideal: no consensus "
-        "(default: bare or whole, by chance)",
+        choices=("bare", "whole", "ideal", "standby"),
+        help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
+        "standby: volumes with standby copies (default: bare or whole, by chance)",
     )
     parser.add_argument("--verbose", action="store_true", help="print each event")
     return parser
@@ -121,6 +122,8 @@ def runner_for(arguments: argparse.Namespace) -> Callable[[int], run.Result]:
     listener = print if arguments.verbose else None
     if arguments.world == "ideal":
         return partial(ideal_run.run, safety_ms=arguments.ms, listener=listener)
+    if arguments.world == "standby":
+        return partial(standby_run.run, safety_ms=arguments.ms, listener=listener)
     return partial(
         run.run,
         safety_ms=arguments.ms,

@@ -230,7 +230,7 @@ class SimEndpoint(Endpoint):
             finally:
                 if isinstance(chunks, AsyncGenerator):
                     await chunks.aclose()
-            stream.fail(StopAsyncIteration())
+            stream.end()
         except MeshswarmError as error:
             stream.fail(from_wire(to_wire(error)))
 

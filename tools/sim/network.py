@@ -224,6 +224,7 @@ class Stream(Generic[T]):
         self._flying: deque[T] = deque()
         self._arrived: deque[T] = deque()
         self._waited_ms = 0
+        self._is_complete = False
         self._error: Exception | None = None
         self._news = asyncio.Event()
         self._enders: list[Work] = []
@@ -245,6 +246,12 @@ class Stream(Generic[T]):
         self._flying.append(chunk)
         if len(self._flying) == 1:
             self._fly()
+
+    def end(self) -> None:
+        """End the stream from the writer's side, once the reader has all chunks."""
+        self._is_complete = True
+        if not self._flying:
+            self.fail(StopAsyncIteration())
 
     def fail(self, error: Exception) -> None:
         """End the stream from the writer's side. The reader gets the error if it can be reached."""
@@ -285,6 +292,8 @@ class Stream(Generic[T]):
             self._reader.run(partial(self._take, self._flying.popleft()))
             if self._flying:
                 self._fly()
+            elif self._is_complete:
+                self.end()
         elif self._waited_ms >= GIVE_UP_MS:
             self.lose()
         else:

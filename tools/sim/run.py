@@ -39,7 +39,7 @@ class Result:
 
     seed: int
     world: str
-    """`bare`, `whole` or `ideal`."""
+    """`bare`, `whole`, `ideal` or `standby`."""
     violation: str | None
     """The rule that was broken; None if none was."""
     digest: str
@@ -82,7 +82,7 @@ def run(
         violation = describe(broken)
         world.trace.log("violation", violation)
     world.end()
-    return _result(seed, world, violation, whole_after_ms)
+    return result_of(seed, "bare" if drawn.is_bare else "whole", world, violation, whole_after_ms)
 
 
 def idle(seed: int, *, managers: int = 3, simulated_ms: int, is_bare: bool = False) -> Result:
@@ -91,7 +91,7 @@ def idle(seed: int, *, managers: int = 3, simulated_ms: int, is_bare: bool = Fal
     world = World(random.Random(seed), calm)
     world.clock.run_until(simulated_ms)
     world.end()
-    return _result(seed, world, None, 0)
+    return result_of(seed, "bare" if is_bare else "whole", world, None, 0)
 
 
 def _both_phases(world: World, kinds: list[faults.Fault], safety_ms: int) -> int:
@@ -149,10 +149,13 @@ def _await_rest(world: World, dead: list[NodeId]) -> int:
     return took_ms
 
 
-def _result(seed: int, world: World, violation: str | None, whole_after_ms: int) -> Result:
+def result_of(
+    seed: int, kind: str, world: World, violation: str | None, whole_after_ms: int
+) -> Result:
+    """Return the result of a run in a world of this kind."""
     return Result(
         seed=seed,
-        world="bare" if world.shape.is_bare else "whole",
+        world=kind,
         violation=violation,
         digest=world.trace.digest,
         simulated_ms=world.clock.now_ms,

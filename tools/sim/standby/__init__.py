@@ -1,0 +1,5 @@
+"""Simulate small clusters whose services keep their volumes on standbys.
+
+Managers, agents and the `SetKeeper` are those of production. `storage` replaces btrfs, and `hosts`
+the fence and the datagrams. `users` and `faults` keep a `world` busy, and `ledger` checks its data.
+"""

@@ -1,0 +1,273 @@
+"""Break the hosts and links of a world with volume sets.
+
+Harsh faults overlap, and last long enough for takeovers. Gentle ones come one by one, and clients
+must notice none of them.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+
+from attrs import evolve
+
+from meshswarm.control.nodes.shutdown import awaited_tasks
+from meshswarm.errors import MeshswarmError
+from meshswarm.forecast.clock import Coro, EventLoop
+from meshswarm.ids import NodeId
+from meshswarm.store.lookups.volume_sets import sorted_sets
+from tools.sim.network import Weather
+from tools.sim.standby.hosts import SetHost
+from tools.sim.standby.world import SetWorld
+
+RESTART_MS = 15_000
+"""The time that a node asks for when it announces a restart."""
+
+SHUTDOWN_MS = 15_000
+"""How long a host that shuts down waits for its sets to leave."""
+
+HEALING_MS = 6_000
+"""The time after a fault in which all nodes find each other again."""
+
+BLIP_MS = 4_000
+"""The longest cut that must have no effect."""
+
+FOREVER_MS = 1 << 40
+
+Fault = Callable[[SetHost, int], Coro[None]]
+"""Makes a fault at a host, and ends it after the given milliseconds, or when it is cancelled."""
+
+
+class SetFaults:
+    """Makes faults until `calm` is called."""
+
+    def __init__(self, world: SetWorld, *, is_gentle: bool) -> None:
+        self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
+        self._under_way = 0
+        self._ended_ms = -HEALING_MS
+        """When the last fault ended."""
+        self._is_quiet = True
+        """Whether the fault that begins now hits a cluster without other trouble."""
+        world.ledger.is_gentle = is_gentle
+        self._loop.spawn(self._gently() if is_gentle else self._harshly())
+
+    def calm(self) -> None:
+        """End all faults, and start all nodes."""
+        self._loop.end()
+        for host in self._world.set_hosts.values():
+            self._start(host)
+
+    async def _harshly(self) -> None:
+        rng = self._rng
+        deadly: list[Fault] = [self.power, self.power, self.kill, self.freeze, self.stop]
+        deadly += [self.isolate, self.one_way, self.block_mesh]
+        others: list[Fault] = [self.shutdown, self.unlink, self.storm, self.clog, self.set_clock]
+        others += [self.elect, self.bad_pool]
+        kinds = rng.sample(deadly, rng.randint(1, 4)) + rng.sample(others, rng.randint(0, 3))
+        pause_ms = rng.choice((6_000, 15_000, 30_000))
+        while True:
+            await self._loop.sleep(rng.randrange(3_000))
+            # The second range has faults that end just when a takeover is decided.
+            span = rng.choice(((0, 10_000), (9_000, 17_000), (15_000, 35_000), (15_000, 35_000)))
+            self._loop.spawn(self._make(rng.choice(kinds), self._victim(), rng.randrange(*span)))
+            await self._loop.sleep(rng.randrange(pause_ms))
+
+    async def _gently(self) -> None:
+        rng = self._rng
+        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, RESTART_MS - 3_000)]
+        kinds += [(one, BLIP_MS) for one in (self.isolate, self.one_way, self.kill, self.freeze)]
+        kinds += [(self.lose_majority, 30_000)] * 3
+        while True:
+            fault, longest_ms = rng.choice(kinds)
+            victim = self._victim()
+            if fault == self.stop and self._is_vital_standby(victim):
+                longest_ms = BLIP_MS
+            await self._make(fault, victim, rng.randint(longest_ms // 2, longest_ms))
+            await self._loop.sleep(HEALING_MS + rng.randrange(2_000))
+
+    def _is_vital_standby(self, host: SetHost) -> bool:
+        """Return whether both sources of a lease end with this host."""
+        rows = self._world.ledger.view.volume_sets.values()
+        return self._world.shape.manager_ids == (host.id,) and any(r.standby(host.id) for r in rows)
+
+    def _victim(self) -> SetHost:
+        """Return a host, most often the owner of a set."""
+        owners = [row.owner for row in sorted_sets(self._world.ledger.view)]
+        is_aimed = owners and self._rng.random() < 0.7
+        return self._world.set_hosts[self._rng.choice(owners if is_aimed else [*self._world.hosts])]
+
+    async def _make(self, fault: Fault, host: SetHost, lasts_ms: int) -> None:
+        world, name = self._world, fault.__name__.replace("_", " ")
+        world.trace.log("fault", f"{name} at {host.id} for {lasts_ms} ms")
+        world.trace.counts[f"of {name}"] += 1
+        self._is_quiet = not self._under_way and world.clock.now_ms >= self._ended_ms + HEALING_MS
+        self._under_way += 1
+        await fault(host, lasts_ms)
+        world.trace.log("over", f"{name} at {host.id}")
+        self._under_way, self._ended_ms = self._under_way - 1, world.clock.now_ms
+
+    # --- hosts and nodes --------------------------------------------------------------------------
+
+    def _start(self, host: SetHost) -> None:
+        if not host.is_up:
+            self._world.ledger.known_ends.pop(host.id, None)
+            self._world.start(host.id)
+
+    async def _stay_down(self, host: SetHost, lasts_ms: int, *, power: bool) -> None:
+        self._world.kill(host.id, power=power)
+        await self._loop.sleep(lasts_ms)
+        self._start(host)
+
+    async def power(self, host: SetHost, lasts_ms: int) -> None:
+        """Cut the host's power."""
+        if self._is_quiet:
+            self._world.ledger.known_ends[host.id] = self._world.clock.now_ms
+        await self._stay_down(host, lasts_ms, power=True)
+
+    async def kill(self, host: SetHost, lasts_ms: int) -> None:
+        """Kill the node's process. Its tasks run on."""
+        await self._stay_down(host, lasts_ms, power=False)
+
+    async def freeze(self, host: SetHost, lasts_ms: int) -> None:
+        """Stop the node's process, as SIGSTOP does."""
+        if (loop := host.loop) is not None:
+            loop.pause()
+            try:
+                await self._loop.sleep(lasts_ms)
+            finally:
+                loop.resume()
+
+    async def _announces(self, host: SetHost, announce: Callable[[], Coro[None]]) -> bool:
+        """Let the node announce something. Return whether the same process runs afterwards."""
+        if (loop := host.loop) is None or loop.is_paused:
+            return False
+
+        async def attempt() -> None:
+            try:
+                await announce()
+            except MeshswarmError as error:
+                self._world.trace.log("unheard", f"{host.id}: {error.message}")
+
+        task = loop.start_task(attempt())
+        while not task.done() and host.loop is loop:
+            await self._loop.sleep(50)
+        return host.loop is loop
+
+    async def stop(self, host: SetHost, lasts_ms: int) -> None:
+        """End the node's process after it has announced a restart, which may take too long."""
+        world, is_quiet = self._world, self._is_quiet
+        announce = partial(world.agents[host.id].announce_restart, RESTART_MS, 2.0)
+        if await self._announces(host, announce):
+            if is_quiet and world.ledger.view.nodes[host.id].restart_ms:
+                world.ledger.known_ends[host.id] = FOREVER_MS
+            await self._stay_down(host, lasts_ms, power=False)
+
+    async def shutdown(self, host: SetHost, lasts_ms: int) -> None:
+        """Reboot the host, after its sets have had the time to leave."""
+        world, agent = self._world, self._world.agents[host.id]
+        if await self._announces(host, agent.session.announce_shutdown):
+            until_ms = world.clock.now_ms + SHUTDOWN_MS
+            while world.clock.now_ms < until_ms and awaited_tasks(world.ledger.view, host.id):
+                await self._loop.sleep(500)
+            if world.agents[host.id] is agent:
+                await self._announces(host, partial(agent.announce_restart, RESTART_MS, 2.0))
+            await self._stay_down(host, lasts_ms, power=True)
+
+    async def elect(self, host: SetHost, lasts_ms: int) -> None:
+        """Kill the leader's process for a moment."""
+        for leader in [one for one in self._world.managers() if one.leads]:
+            await self.kill(self._world.set_hosts[leader.id], self._rng.randrange(BLIP_MS))
+
+    async def set_clock(self, host: SetHost, lasts_ms: int) -> None:
+        """Let the host's wall clock jump, and run at another speed."""
+        host.set_clock_rate(self._rng.choice((0.9, 1.0, 1.1)))
+        host.skew_ms += self._rng.choice((-1, 1)) * self._rng.choice((500, 20_000, 3_600_000))
+
+    async def bad_pool(self, host: SetHost, lasts_ms: int) -> None:
+        """Make the host's pool slow, failing or full."""
+        storage, kind = host.storage, self._rng.choice(("slow", "failing", "full"))
+        storage.is_slow, storage.is_failing = kind == "slow", kind == "failing"
+        self._describe(host, "the pool is full" if kind == "full" else "")
+        try:
+            await self._loop.sleep(lasts_ms)
+        finally:
+            storage.is_slow = storage.is_failing = False
+            self._describe(host, "")
+
+    def _describe(self, host: SetHost, low_space: str) -> None:
+        host.storage.facts = evolve(host.storage.facts, low_space=low_space)
+        if host.loop is not None:
+            host.loop.after(0, self._world.agents[host.id].session.describe_again)
+
+    # --- the network ------------------------------------------------------------------------------
+
+    def _others(self, host: SetHost) -> list[NodeId]:
+        return [one for one in self._world.hosts if one != host.id]
+
+    def _some_others(self, host: SetHost) -> list[NodeId]:
+        others = self._others(host)
+        return self._rng.sample(others, self._rng.randint(1, len(others)))
+
+    async def _cut(
+        self, paths: Collection[tuple[str, str]], lasts_ms: int, *, only_mesh: bool = False
+    ) -> None:
+        cuts, spared = self._world.network.cuts, self._world.post.spared
+        cuts.update(paths)
+        spared.update(paths if only_mesh else ())
+        try:
+            await self._loop.sleep(lasts_ms)
+        finally:
+            cuts.difference_update(paths)
+            spared.difference_update(paths)
+
+    async def isolate(self, host: SetHost, lasts_ms: int) -> None:
+        """Cut the host off from all others."""
+        await self._cut(_both_ways([host.id], self._others(host)), lasts_ms)
+
+    async def unlink(self, host: SetHost, lasts_ms: int) -> None:
+        """Cut the host off from some others."""
+        await self._cut(_both_ways([host.id], self._some_others(host)), lasts_ms)
+
+    async def one_way(self, host: SetHost, lasts_ms: int) -> None:
+        """Lose what the host sends to some others, or what they send to it."""
+        is_mute, others = self._rng.random() < 0.5, self._some_others(host)
+        await self._cut({(host.id, one) if is_mute else (one, host.id) for one in others}, lasts_ms)
+
+    async def block_mesh(self, host: SetHost, lasts_ms: int) -> None:
+        """Cut the host off from the mesh, while its promises pass."""
+        await self._cut(_both_ways([host.id], self._others(host)), lasts_ms, only_mesh=True)
+
+    async def lose_majority(self, host: SetHost, lasts_ms: int) -> None:
+        """Cut all managers off from each other, or kill the only one if it has no pool."""
+        world = self._world
+        first, *others = managers = [NodeId(one) for one in world.shape.manager_ids]
+        if others:
+            await self._cut(_both_ways(managers, managers), lasts_ms, only_mesh=True)
+        elif world.set_hosts[first].storage.facts.obstacle:
+            await self.power(world.set_hosts[first], lasts_ms)
+
+    async def clog(self, host: SetHost, lasts_ms: int) -> None:
+        """Hold back what the host sends to some others, and then deliver it at once."""
+        network, lasts_ms = self._world.network, lasts_ms // 2
+        for other in self._some_others(host):
+            network.clogs[host.id, other] = self._world.clock.now_ms + lasts_ms
+        try:
+            await self._loop.sleep(lasts_ms)
+        finally:
+            network.forget_clogs()
+
+    async def storm(self, host: SetHost, lasts_ms: int) -> None:
+        """Lose, delay, repeat and reorder the messages of all hosts."""
+        network, rng = self._world.network, self._rng
+        network.weather = Weather(
+            loss=rng.choice((0.05, 0.3)),
+            duplication=rng.choice((0.0, 0.3)),
+            delay_ms=rng.choice(((1, 3), (50, 400))),
+            gusts=rng.choice((0.0, 0.3)),
+        )
+        try:
+            await self._loop.sleep(lasts_ms)
+        finally:
+            network.weather = Weather()
+
+
+def _both_ways(some: Iterable[str], others: Collection[str]) -> set[tuple[str, str]]:
+    return {path for a in some for b in others if a != b for path in ((a, b), (b, a))}

@@ -1,0 +1,141 @@
+"""Add to a simulated host what volume sets need: storage, a boot clock, a fence and datagrams."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from attrs import Factory, define, evolve
+
+from meshswarm.agent.fence.interface import Leased
+from meshswarm.agent.runtimes.fake import SIGKILL, SIGTERM
+from meshswarm.agent.runtimes.interface import killed_by
+from meshswarm.forecast.clock import EventLoop
+from meshswarm.forecast.hosts import Host
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import NodeDescription
+from meshswarm.model.service import TaskSpec
+from tools.sim.network import Network
+from tools.sim.standby.storage import Storage
+
+HOLD_MS = 5
+"""How long the fence takes to answer its agent."""
+
+
+@define(eq=False)
+class SetHost(Host):
+    """A host with a volume pool and a fence."""
+
+    storage: Storage = Factory(Storage)
+    boot_rate: float = 1.0
+    """The speed of the clock by which it counts leases; 1.0 is right."""
+    leases: dict[TaskId, Leased] = Factory(dict)
+    """The deadlines that its fence has."""
+    _booted_ms: int = 0
+
+    def boot_ms(self) -> int:
+        """Return the time since the last power cut, as this host measures it."""
+        return int((self.clock.now_ms - self._booted_ms) * self.boot_rate)
+
+    @property
+    def description(self) -> NodeDescription:
+        """The resources that the host offers, with its pool."""
+        return evolve(super().description, volume_pool=self.storage.facts)
+
+    def volumes_of(self, task_id: TaskId) -> list[str]:
+        """Return the volumes that a task of this host mounts."""
+        return [str(mount.source) for mount in self.specs[task_id].mounts]
+
+    def in_use(self) -> set[str]:
+        """Return the volumes that running containers mount."""
+        return {name for task_id in self.running() for name in self.volumes_of(task_id)}
+
+    def is_cut(self, task_id: TaskId) -> bool:
+        """Return whether the fence stops the task's traffic."""
+        return task_id in self.leases and self.leases[task_id].until_ms <= self.boot_ms()
+
+    def answering(self) -> list[TaskId]:
+        """Return the tasks that clients can reach."""
+        return [task_id for task_id in self.running() if not self.is_cut(task_id)]
+
+    def end_overdue(self) -> None:
+        """Do the watchdog's work: signal the tasks that are cut off, and kill them later."""
+        for task_id in filter(self.is_cut, self.running()):
+            lease = self.leases[task_id]
+            if self.boot_ms() >= lease.until_ms + 1_000 * lease.grace_s:
+                self.runtime.end(task_id, killed_by(SIGKILL))
+            elif task_id not in self.runtime.stubborn:
+                self.runtime.end(task_id, killed_by(SIGTERM))
+
+    def lose_power(self) -> None:
+        """End all tasks, and lose everything that does not outlive a boot."""
+        super().lose_power()
+        self.storage.lose_power(self.rng)
+        self.leases.clear()
+        self._booted_ms = self.clock.now_ms
+        for path in self.data_dir.glob("standby/*.renewed"):  # each has the id of its boot
+            path.unlink()
+
+
+class SimFence:
+    """The `Fence` of one process. The deadlines belong to the host."""
+
+    def __init__(self, host: SetHost, loop: EventLoop) -> None:
+        self._host, self._loop = host, loop
+
+    def obstacle(self, spec: TaskSpec) -> str:
+        """Return "": every simulated task can be cut off."""
+        return ""
+
+    async def hold(
+        self, tasks: Sequence[Leased], released: Collection[TaskId]
+    ) -> Mapping[TaskId, str]:
+        """Put the deadlines in force, as `Fence.hold` describes it."""
+        host = self._host
+        await self._loop.sleep(HOLD_MS)
+        for task_id, one in host.leases.items():
+            if one.until_ms > host.boot_ms() + one.lease_ms:
+                host.leases[task_id] = evolve(one, until_ms=host.boot_ms() + one.lease_ms)
+        host.leases |= {one.task_id: one for one in tasks if not host.is_cut(one.task_id)}
+        for task_id in released:
+            host.leases.pop(task_id, None)
+        return {}
+
+    def has_cut(self, task_id: TaskId) -> bool:
+        """Return whether the task's deadline has passed."""
+        return self._host.is_cut(task_id)
+
+
+@define(eq=False)
+class Post:
+    """Carries the datagrams of a world. They have the weather of the mesh, and most of its cuts."""
+
+    network: Network
+    boxes: dict[NodeId, "SimDatagrams"] = Factory(dict)
+    spared: set[tuple[str, str]] = Factory(set)
+    """The paths on which a cut blocks only the mesh, as a firewall's rule for its port does."""
+
+    def send(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        """Send a datagram, which may be lost, late or repeated."""
+        network, weather = self.network, self.network.weather
+        if network.rng.random() >= weather.loss:
+            for _ in range(1 + (network.rng.random() < weather.duplication)):
+                delay_ms = network.path_delay_ms(sender, to)
+                network.clock.after(delay_ms, self._arrive, None, sender, to, data)
+
+    def _arrive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        if (sender, to) in self.spared or not self.network.is_cut(sender, to):
+            self.network.trace.log_message(sender, to, "datagram")
+            box = self.boxes[to]
+            box.loop.run(lambda: box.on_message(sender, data))
+
+
+class SimDatagrams:
+    """The `Datagrams` of one process."""
+
+    def __init__(self, post: Post, node_id: NodeId, loop: EventLoop) -> None:
+        self.on_message: Callable[[NodeId, bytes], None] = lambda sender, data: None
+        self.loop, self._post, self._node_id = loop, post, node_id
+        post.boxes[node_id] = self
+
+    def send(self, node_id: NodeId, data: bytes) -> None:
+        """Send a message, unless the process is dead."""
+        if not self.loop.is_over:
+            self._post.send(self._node_id, node_id, data)

@@ -1,0 +1,106 @@
+"""Run one seed: until the sets are whole, then with faults, then until they are whole again."""
+
+import asyncio
+import logging
+import random
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.trace import Listener
+from meshswarm.forecast.violation import Violation, describe
+from meshswarm.model.volume_set import PoolFacts
+from meshswarm.store.lookups.volume_sets import sets_by_volume
+from tools.sim.checkers.control import slot_faults
+from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
+from tools.sim.standby.faults import SetFaults
+from tools.sim.standby.users import VOLUMES, SetUser
+from tools.sim.standby.world import SetWorld
+
+SIZES = ((1, 2), (1, 2), (1, 3), (1, 3), (3, 0), (3, 0), (3, 1))
+"""The numbers of managers and workers from which a seed chooses."""
+
+GENTLE_SHARE = 0.15
+"""The share of the seeds whose faults must be harmless."""
+
+LIVENESS_MS = 150_000
+"""How long the cluster may take to become whole."""
+
+
+def run(seed: int, *, safety_ms: int = SAFETY_MS, listener: Listener | None = None) -> Result:
+    """Run a seed with `safety_ms` of faults, and return the result."""
+    rng = random.Random(f"standby {seed}")
+    managers, workers = rng.choice(SIZES)
+    skew_ms = rng.choice((0, 1_000, 3_600_000))
+    shape = Shape(managers=managers, workers=workers, clients=0, skew_ms=skew_ms)
+    violation, whole_after_ms = None, 0
+    with _no_logged_errors():
+        world = SetWorld(rng, shape, listener)
+        try:
+            whole_after_ms = _all_phases(world, safety_ms)
+        except (Violation, AssertionError) as broken:
+            violation = describe(broken)
+            world.trace.log("violation", violation)
+        world.end()
+    return result_of(seed, "standby", world, violation, whole_after_ms)
+
+
+def _all_phases(world: SetWorld, safety_ms: int) -> int:
+    """Return how long the cluster took to become whole after the faults."""
+    is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.set_hosts.values()
+    if world.shape.managers == 1 and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
+        first.storage.facts = PoolFacts(obstacle="it has no btrfs")
+    world.trace.log("gentle world" if is_gentle else "harsh world", " ".join(world.hosts))
+    user = SetUser(world)
+    _await_whole(world, user)
+    faults, user.is_resting = SetFaults(world, is_gentle=is_gentle), is_gentle
+    world.clock.run_until(world.clock.now_ms + safety_ms)
+    world.trace.log("calm", "all faults end")
+    faults.calm()
+    user.is_resting = True
+    return _await_whole(world, user)
+
+
+def _await_whole(world: SetWorld, user: SetUser) -> int:
+    began_ms = world.clock.now_ms
+    while True:
+        world.clock.run_until(world.clock.now_ms + 2 * STEP_MS)
+        waited_ms, reason = world.clock.now_ms - began_ms, next(_unsettled(world, user), None)
+        if reason is None:
+            return waited_ms
+        if waited_ms >= LIVENESS_MS:
+            raise Violation(f"not whole after {waited_ms} ms: {reason}")
+
+
+def _unsettled(world: SetWorld, user: SetUser) -> Iterator[str]:
+    view, answering = world.ledger.view, world.ledger.check_answering()
+    for spec in user.specs.values():
+        for name in VOLUMES[spec.name]:
+            if name not in answering:
+                yield f"{name} does not answer"
+            if spec.standby and name not in sets_by_volume(view):
+                yield f"{name} has no standby"
+    if (command := user.next_chore(view)) is not None:
+        yield f"the user has yet to send {command}"
+    yield from slot_faults(view, world.hosts)
+    yield from world.ledger.unsettled()
+
+
+class _Strict(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        """Raise `Violation` if a living process logs an exception."""
+        if record.exc_info and not asyncio.get_running_loop().is_closed():
+            raise Violation(self.format(record))
+
+
+@contextmanager
+def _no_logged_errors() -> Iterator[None]:
+    """End the run at an exception that an agent only logs, and drop all other messages."""
+    logger, handler = logging.getLogger("meshswarm"), _Strict()
+    logger.addHandler(handler)
+    propagates, logger.propagate = logger.propagate, False
+    try:
+        yield
+    finally:
+        logger.propagate = propagates
+        logger.removeHandler(handler)

@@ -1,0 +1,211 @@
+"""Replace a node's volume pool. The content of a volume is the list of its writes."""
+
+import json
+import random
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping
+from contextlib import asynccontextmanager
+
+from attrs import Factory, define
+
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.forecast.clock import EventLoop
+from meshswarm.model.volume_set import PoolFacts
+
+History = tuple[int, ...]
+"""The writes to a volume, each as the true time at which it was made."""
+
+Data = dict[str, History]
+"""The content of some volumes, by their names."""
+
+CALL_MS, SLOW_MS = 40, 3_000
+"""The longest duration of a change: usually, and in a slow pool."""
+
+FAILING_SHARE = 0.5
+"""The share of the changes that a failing pool refuses."""
+
+
+@define(eq=False)
+class Live:
+    """The data of a set to which tasks write."""
+
+    epoch: int
+    data: Data
+    durable: dict[str, int] = Factory(dict)
+    """How many writes to each volume survive a power cut."""
+
+    def sync(self) -> None:
+        """Make all writes durable."""
+        self.durable = {name: len(writes) for name, writes in self.data.items()}
+
+
+@define(eq=False)
+class Storage:
+    """The volumes and the pool of one host. They outlive its node and its boots."""
+
+    facts: PoolFacts = PoolFacts()
+    plain: Data = Factory(dict)
+    """The volumes that the engine keeps itself."""
+    shown: dict[str, str] = Factory(dict)
+    """The set of each volume that shows live data."""
+    live: dict[str, Live] = Factory(dict)
+    snapshots: dict[str, dict[str, Data]] = Factory(dict)
+    asides: list[Live] = Factory(list)
+    is_slow: bool = False
+    is_failing: bool = False
+
+    def place_of(self, volume: str) -> Data:
+        """Return the data that a task changes by writing to this volume."""
+        return self.live[self.shown[volume]].data if volume in self.shown else self.plain
+
+    def lose_power(self, rng: random.Random) -> None:
+        """Lose some of the writes to live data that are not durable."""
+        for live in self.live.values():
+            for name, writes in live.data.items():
+                live.data[name] = writes[: rng.randint(live.durable.get(name, 0), len(writes))]
+            live.sync()
+
+
+class SimPool:
+    """The `Pool` of one process. `in_use` returns the volumes that running containers mount."""
+
+    def __init__(
+        self, storage: Storage, loop: EventLoop, rng: random.Random, in_use: Callable[[], set[str]]
+    ) -> None:
+        self._storage, self._loop, self._rng, self._in_use = storage, loop, rng, in_use
+
+    @property
+    def facts(self) -> PoolFacts:
+        """Return the state of the pool."""
+        return self._storage.facts
+
+    async def _work(self) -> None:
+        """Take some time, and fail if the pool is meant to. A change takes effect afterwards."""
+        await self._loop.sleep(self._rng.randrange(SLOW_MS if self._storage.is_slow else CALL_MS))
+        if self._storage.is_failing and self._rng.random() < FAILING_SHARE:
+            raise Unavailable("the pool fails")
+
+    def _snapshots(self, set_id: str) -> dict[str, Data]:
+        return self._storage.snapshots.setdefault(set_id, {})
+
+    def _snapshot(self, set_id: str, name: str | None) -> Data:
+        if name is not None and name not in self._snapshots(set_id):
+            raise Unavailable(f"there is no snapshot {name}")
+        return {} if name is None else dict(self._snapshots(set_id)[name])
+
+    def _live(self, set_id: str) -> Live:
+        if set_id not in self._storage.live:
+            raise Unavailable("there is no live data")
+        return self._storage.live[set_id]
+
+    def _refuse_used(self, volumes: Collection[str]) -> None:
+        if used := self._in_use().intersection(volumes):
+            raise Unavailable(f"a container uses {min(used)}")
+
+    async def contents(self, set_id: str) -> Contents:
+        """Return the host's data of a set."""
+        live, names = self._storage.live.get(set_id), frozenset(self._snapshots(set_id))
+        return Contents(epoch=live.epoch if live else None, snapshots=names)
+
+    async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
+        """Create the live data."""
+        await self._work()
+        assert set_id not in self._storage.live, "live data is never replaced"
+        self._storage.live[set_id] = Live(epoch, self._snapshot(set_id, base))
+        self._storage.live[set_id].sync()
+
+    async def retire(self, set_id: str, *, keeps: bool) -> None:
+        """End the live data."""
+        await self._work()
+        storage = self._storage
+        self._refuse_used([name for name, one in storage.shown.items() if one == set_id])
+        storage.shown = {name: one for name, one in storage.shown.items() if one != set_id}
+        if (live := storage.live.pop(set_id, None)) is not None and keeps:
+            storage.asides.append(live)
+
+    async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+        """Let the volume show live data."""
+        await self._work()
+        storage, live = self._storage, self._live(set_id)
+        if volume in storage.plain:
+            if not adopts:
+                raise Conflict(f"the engine has a volume {volume}")
+            self._refuse_used([volume])
+            live.data[volume] = storage.plain.pop(volume)
+            live.sync()
+        if must_exist and volume not in live.data:
+            raise Conflict(f"the volume {volume} is gone")
+        live.data.setdefault(volume, ())
+        storage.shown[volume] = set_id
+
+    async def release(self, set_id: str, volume: str, *, keeps: bool) -> None:
+        """Take the volume out of the live data."""
+        await self._work()
+        if volume in (live := self._live(set_id)).data:
+            self._refuse_used([volume])
+            self._storage.shown.pop(volume, None)
+            writes = live.data.pop(volume)
+            if keeps:
+                self._storage.plain[volume] = writes
+
+    async def check_absent(self, set_id: str, volumes: Collection[str]) -> None:
+        """Raise `Conflict` if the engine has other data under one of these names."""
+        for name in volumes:
+            if name in self._storage.plain or self._storage.shown.get(name, set_id) != set_id:
+                raise Conflict(f"the engine has a volume {name}")
+
+    async def check_unused(self, volumes: Collection[str]) -> None:
+        """Raise `Unavailable` if a running container mounts one of these volumes."""
+        await self._work()
+        self._refuse_used(volumes)
+
+    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
+        """Return the sets whose live data differs from their snapshots."""
+        return {
+            set_id
+            for set_id, name in snapshots.items()
+            if self._live(set_id).data != self._snapshots(set_id).get(name)
+        }
+
+    async def snapshot(self, set_id: str, name: str) -> None:
+        """Take a snapshot, which makes the live data durable."""
+        await self._work()
+        live = self._live(set_id)
+        assert name not in self._snapshots(set_id), f"the snapshot {name} is taken twice"
+        live.sync()
+        self._snapshots(set_id)[name] = dict(live.data)
+
+    async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
+        """Delete these snapshots."""
+        await self._work()
+        for name in snapshots:
+            self._snapshots(set_id).pop(name, None)
+
+    @asynccontextmanager
+    async def sending(
+        self, set_id: str, name: str, parent: str | None
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Yield a piece for each volume: how many of the parent's writes stay, and the new ones."""
+        data, known = self._snapshot(set_id, name), self._snapshot(set_id, parent)
+
+        async def pieces() -> AsyncIterator[bytes]:
+            for volume, writes in data.items():
+                await self._work()
+                old = known.get(volume, ())
+                same = len(old) if writes[: len(old)] == old else 0
+                yield json.dumps([volume, same, writes[same:]]).encode()
+
+        yield pieces()
+
+    async def receive(
+        self, set_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
+    ) -> None:
+        """Create a snapshot from this host's own copy of the parent, and from the pieces."""
+        known, data = self._snapshot(set_id, parent), Data()
+        async for piece in pieces:
+            volume, same, new = json.loads(piece)
+            data[volume] = (*known.get(volume, ())[:same], *new)
+        await self._work()
+        if self.facts.low_space:
+            raise Unavailable("the pool is full")
+        self._snapshots(set_id)[name] = data

@@ -1,0 +1,146 @@
+"""Join the production `SetKeeper` to simulated nodes, and let clients write all the time."""
+
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from attrs import evolve, fields
+
+from meshswarm.agent.agent import Agent
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.surroundings import Surroundings
+from meshswarm.agent.task_record import Start
+from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.features.standby import access
+from meshswarm.features.standby.agent.keeper import SetKeeper
+from meshswarm.forecast.clock import EventLoop
+from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.runtime import SimCalls, SimRuntime, Verb
+from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
+from meshswarm.forecast.trace import Listener
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.mesh.peers import Peer
+from meshswarm.model.roster import Roster
+from meshswarm.model.service import RuntimeKind
+from tools.sim.endpoint import SimEndpoint
+from tools.sim.journal import CLUSTER
+from tools.sim.network import Destination
+from tools.sim.process import Process, SharedParts
+from tools.sim.standby.hosts import Post, SetHost, SimDatagrams, SimFence
+from tools.sim.standby.ledger import Ledger
+from tools.sim.standby.storage import SimPool
+from tools.sim.world import World
+
+WRITE_MS = 250
+"""The time between two writes of a client."""
+
+DRIFT = 0.0049
+"""The largest error of the speed of a boot clock. Production allows two to differ by 1 %."""
+
+SLOW_TO_STOP_SHARE = 0.3
+"""The share of tasks that work on until SIGKILL."""
+
+RAFT_HEARTBEAT_MS = 330
+"""The time between a leader's heartbeats. Production's would take most of a run's time."""
+
+
+class SetWorld(World):
+    """A world whose nodes keep volume sets."""
+
+    def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
+        self.set_hosts: dict[NodeId, SetHost] = {}
+        self.agents: dict[NodeId, Agent] = {}
+        """The agent of each node's latest process."""
+        super().__init__(rng, shape, listener)
+        self.clock.after(WRITE_MS, self._write)
+
+    def _host(self, name: str) -> Host:
+        plain = super()._host(name)
+        given = (one.name for one in fields(Host) if one.init and not one.name.startswith("_"))
+        host = self.set_hosts[plain.id] = SetHost(**{one: getattr(plain, one) for one in given})
+        host.boot_rate += self.rng.choice((-DRIFT, 0, DRIFT))
+        return host
+
+    def _shared_parts(self, destinations: dict[str, Destination[SimEndpoint]]) -> SharedParts:
+        self.post = Post(self.network)
+        self.ledger = self.checkers.states.control = Ledger(self.set_hosts, self.trace)
+        return super()._shared_parts(destinations)
+
+    def _new_process(
+        self, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
+    ) -> Process:
+        return _SetProcess(self, self.set_hosts[host.id], loop, failed)
+
+    def kill(self, node_id: NodeId, *, power: bool = False) -> None:
+        """End the node's process, if it runs. With `power`, the whole host ends."""
+        host = self.set_hosts[node_id]
+        if host.is_up:
+            super().kill(node_id, power=power)
+        elif power:
+            host.lose_power()
+            (host.data_dir / "contact").unlink(missing_ok=True)
+        if power:
+            self.ledger.lost_power(host)
+
+    def _write(self) -> None:
+        for host in self.set_hosts.values():
+            host.end_overdue()
+        self.ledger.write(self.clock.now_ms)
+        self.clock.after(WRITE_MS, self._write)
+
+    def carrying_out(self, node_id: NodeId, task_id: TaskId, step: Verb) -> None:
+        """Note a step of an agent, just before it takes effect."""
+        host = self.set_hosts[node_id]
+        self.trace.log("task", f"{node_id} {type(step).__name__} {task_id}")
+        if isinstance(step, Start):
+            if self.rng.random() < SLOW_TO_STOP_SHARE:
+                host.runtime.stubborn.add(task_id)
+            self.clock.after(0, self.ledger.check_answering)
+
+
+class _SetProcess(Process):
+    """A node with the feature `standby`."""
+
+    def __init__(
+        self, world: SetWorld, host: SetHost, loop: EventLoop, failed: Callable[[Exception], None]
+    ) -> None:
+        self._world = world
+        super().__init__(host, loop, world.shared, failed)
+        if self.manager is not None:
+            self.manager.relay.nodes.methods.update(access.METHODS)
+
+    def _settings(self) -> ClusterSettings:
+        return evolve(super()._settings(), heartbeat_ms=RAFT_HEARTBEAT_MS)
+
+    def _agent(
+        self, me: Peer, managers: Sequence[Peer], on_roster: Callable[[Roster], None] | None = None
+    ) -> Agent:
+        world, loop = self._world, self.loop
+        host = world.set_hosts[self.id]
+        rng = random.Random(host.rng.getrandbits(64))
+        agent = world.agents[host.id] = Agent(
+            self.endpoint,
+            AgentSettings(beat_ms=HEARTBEAT_MS, files_dir=str(host.data_dir / "files")),
+            AgentIdentity(
+                node_id=host.id,
+                name=host.id,
+                role=host.role,
+                cluster_id=CLUSTER,
+                incarnation=host.incarnation,
+            ),
+            managers,
+            host.data_dir,
+            [SimRuntime(host, loop, rng, world.carrying_out, RuntimeKind.DOCKER)],
+            Surroundings(
+                wall_ms=host.wall_ms,
+                boot_ms=host.boot_ms,
+                rng=rng,
+                calls=partial(SimCalls, loop),
+                describe=self._describe,
+                fence=SimFence(host, loop),
+            ),
+        )
+        pool = SimPool(host.storage, loop, rng, host.in_use)
+        keeper = SetKeeper(agent, pool, SimDatagrams(world.post, host.id, loop))
+        agent.supervisor.volume_sets, agent.parts["volume sets"] = keeper, keeper.run
+        return agent
