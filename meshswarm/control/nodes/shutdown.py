@@ -31,7 +31,7 @@ def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
 
 def _can_leave(view: View, row: VolumeSet) -> bool:
     """Return whether a standby is taking the set over, or is about to."""
-    return row.takeover is not None or (not row.failure and target_of(view, row) is not None)
+    return row.takeover is not None or target_of(view, row) is not None
 
 
 def _has_a_way_out(state: PassState, task: Task) -> bool:

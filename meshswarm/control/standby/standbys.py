@@ -11,7 +11,7 @@ from meshswarm.control.scheduling.filters import offers_runtime, suits
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume_set import CopyState, VolumeSet
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
@@ -65,10 +65,12 @@ def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[No
     taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
     left = [node for node in able if _is_fit(state, row, node)]
+    managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
+    vital = managers if len(managers) < 3 else set()
     best: list[Node] = []
     while left and len(best) < row.policy.copies:
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
-        best.append(min(left, key=lambda node: _rank(row, node, zones, copies)))
+        best.append(min(left, key=lambda node: _rank(row, node, zones, vital, copies)))
         left.remove(best[-1])
     chosen = {node.id for node in best} | ({row.moves_to} & {node.id for node in able})
     present = [one for one in row.standbys if one.node_id in view.nodes]
@@ -97,11 +99,15 @@ def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
 
 
 def _rank(
-    row: VolumeSet, node: Node, zones: set[str | None], copies: Counter[NodeId]
-) -> tuple[bool, bool, bool, int, str]:
-    """Prefer another zone, then a standby with a whole copy, then a node with few copies."""
+    row: VolumeSet, node: Node, zones: set[str | None], vital: set[NodeId], copies: Counter[NodeId]
+) -> tuple[bool, bool, bool, bool, int, str]:
+    """Prefer another zone, a node that is not `vital`, a whole copy, and a node with few copies.
+
+    The loss of a vital node ends the majority. If it is a standby too, nobody renews the lease.
+    """
     standby = row.standby(node.id)
     zone = node.labels.get(ZONE_LABEL)
     is_whole = standby is not None and standby.state is not CopyState.COPYING
     others = copies[node.id] if standby is None else 0
-    return zone is None or zone in zones, standby is None, not is_whole, others, node.name
+    is_near = zone is None or zone in zones
+    return is_near, node.id in vital, standby is None, not is_whole, others, node.name

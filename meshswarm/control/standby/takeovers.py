@@ -147,7 +147,7 @@ def _plan(state: PassState, row: VolumeSet) -> None:
         message = f"{name_of(view, row.moves_to)} went down"
         state.do(CancelTakeover(id=row.id, takeover=0, message=message))
         return
-    if row.failure and state.now_ms < row.failed_ms + PAUSE_MS:
+    if row.failure and not owner.is_shutting_down and state.now_ms < row.failed_ms + PAUSE_MS:
         state.wake(row.failed_ms + PAUSE_MS)
         return
     if owner.state in _UP and (target := target_of(view, row)) is not None:

@@ -1,7 +1,7 @@
 """Which nodes keep the copies of a set."""
 
 from meshswarm.control.standby.standbys import PATIENCE_MS
-from meshswarm.model.node import Availability
+from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.volume_set import StandbyPolicy
 from meshswarm.store.commands import UpdateNode
 from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
@@ -10,6 +10,13 @@ from tests.support.set_world import A, B, C, SetWorld, pooled, stateful
 def test_a_standby_is_in_another_zone() -> None:
     zones = {"a": "east", "b": "east", "c": "west"}
     world = SetWorld(*(pooled(name, labels={"zone": zone}) for name, zone in zones.items()))
+    world.deploy(stateful("db", "data"))
+    assert (A.id, "c") == (world.row.owner, world.standbys())
+
+
+def test_the_only_manager_is_the_last_choice() -> None:
+    """Its reboot would end both sources of the lease, and so stop the tasks on a healthy owner."""
+    world = SetWorld(pooled("a", role=NodeRole.WORKER), B, pooled("c", role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
     assert (A.id, "c") == (world.row.owner, world.standbys())
 

@@ -181,12 +181,22 @@ def test_a_move_whose_target_goes_down_is_given_up() -> None:
 
 def test_a_stalled_takeover_is_given_up_and_tried_again_after_a_pause() -> None:
     world = SetWorld.with_db()
-    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    world.do(DRAIN)
     world.wait(STALL_MS + 10_000)
     assert (None, 1) == (world.row.takeover, world.row.takeovers)
     assert world.row.failure.startswith("it did not end within")
     world.wait(PAUSE_MS)
     assert 2 == world.row.takeovers
+
+
+def test_a_host_that_shuts_down_does_not_wait_for_the_pause_after_a_failed_move() -> None:
+    world = SetWorld.with_db()
+    world.kill(C)
+    world.wait(5_000)
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    assert "c went down" == world.row.failure
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
+    assert (1, ["data"]) == (world.row.takeovers, awaited_tasks(world.view, A.id))
 
 
 def test_a_task_whose_drain_has_failed_runs_again_where_its_data_is() -> None:
