@@ -30,6 +30,9 @@ HEALING_MS = 6_000
 BLIP_MS = 4_000
 """The longest cut that must have no effect."""
 
+SPANS = ((0, 10_000), (10_000, 16_000), (15_000, 22_000), (15_000, 35_000))
+"""The ranges of the duration of harsh faults. Those of the second end as a takeover is decided."""
+
 FOREVER_MS = 1 << 40
 
 Fault = Callable[[SetHost, int], Coro[None]]
@@ -42,6 +45,8 @@ class SetFaults:
     def __init__(self, world: SetWorld, *, is_gentle: bool) -> None:
         self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
         self._under_way = 0
+        self._ending: set[EventLoop] = set()
+        """The processes that have announced their end."""
         self._ended_ms = -HEALING_MS
         """When the last fault ended."""
         self._is_quiet = True
@@ -53,22 +58,30 @@ class SetFaults:
         """End all faults, and start all nodes."""
         self._loop.end()
         for host in self._world.set_hosts.values():
+            if host.loop in self._ending:
+                self._world.kill(host.id)
             self._start(host)
 
     async def _harshly(self) -> None:
         rng = self._rng
-        deadly: list[Fault] = [self.power, self.power, self.kill, self.freeze, self.stop]
-        deadly += [self.isolate, self.one_way, self.block_mesh]
+        deadly: list[Fault] = [self.power, self.power, self.power, self.kill, self.freeze]
+        deadly += [self.stop, self.isolate, self.one_way, self.block_mesh]
         others: list[Fault] = [self.shutdown, self.unlink, self.storm, self.clog, self.set_clock]
         others += [self.elect, self.bad_pool]
-        kinds = rng.sample(deadly, rng.randint(1, 4)) + rng.sample(others, rng.randint(0, 3))
-        pause_ms = rng.choice((6_000, 15_000, 30_000))
+        if kinds := rng.sample(others, rng.randint(0, 3)):
+            self._loop.spawn(self._keep_making(kinds, overlap=True, first_ms=15_000))
+        await self._keep_making(deadly, overlap=rng.random() < 0.4, first_ms=3_000)
+
+    async def _keep_making(self, kinds: list[Fault], *, overlap: bool, first_ms: int) -> None:
+        rng = self._rng
+        await self._loop.sleep(rng.randrange(first_ms))
         while True:
-            await self._loop.sleep(rng.randrange(3_000))
-            # The second range has faults that end just when a takeover is decided.
-            span = rng.choice(((0, 10_000), (9_000, 17_000), (15_000, 35_000), (15_000, 35_000)))
-            self._loop.spawn(self._make(rng.choice(kinds), self._victim(), rng.randrange(*span)))
-            await self._loop.sleep(rng.randrange(pause_ms))
+            making = self._make(rng.choice(kinds), self._victim(), rng.randint(*rng.choice(SPANS)))
+            if overlap:
+                self._loop.spawn(making)
+            else:
+                await making
+            await self._loop.sleep(rng.randrange(20_000 if overlap else 5_000))
 
     async def _gently(self) -> None:
         rng = self._rng
@@ -91,7 +104,7 @@ class SetFaults:
     def _victim(self) -> SetHost:
         """Return a host, most often the owner of a set."""
         owners = [row.owner for row in sorted_sets(self._world.ledger.view)]
-        is_aimed = owners and self._rng.random() < 0.7
+        is_aimed = owners and self._rng.random() < 0.8
         return self._world.set_hosts[self._rng.choice(owners if is_aimed else [*self._world.hosts])]
 
     async def _make(self, fault: Fault, host: SetHost, lasts_ms: int) -> None:
@@ -146,6 +159,7 @@ class SetFaults:
             except MeshswarmError as error:
                 self._world.trace.log("unheard", f"{host.id}: {error.message}")
 
+        self._ending.add(loop)
         task = loop.start_task(attempt())
         while not task.done() and host.loop is loop:
             await self._loop.sleep(50)

@@ -1,0 +1,112 @@
+"""Mistakes that let two copies of a volume answer, or that lose its writes."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from meshswarm.agent.fence.interface import Leased
+from meshswarm.control.standby import takeovers
+from meshswarm.features.standby import decide
+from meshswarm.features.standby.agent.owner import Owner
+from meshswarm.features.standby.agent.promises import Promises, Question
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.volume_set import Offer, VolumeSet, order_of
+from meshswarm.store.handlers import takeovers as handlers
+from meshswarm.store.view import View
+from tools.sim.standby.hosts import SimFence
+from tools.sim.standby.storage import SimPool
+
+
+def switches_without_waiting(patch: pytest.MonkeyPatch) -> None:
+    """The leader switches as soon as it has an offer, although it has renewed the lease later."""
+    patch.setattr(takeovers, "patience_ms", lambda view, row, policy: 0)
+
+
+def offers_while_bound(patch: pytest.MonkeyPatch) -> None:
+    """A standby makes its offer while its last promise still renews the lease."""
+    patch.setattr(Promises, "binding_ms", lambda promises, set_id: 0)
+
+
+def goes_on_promising(patch: pytest.MonkeyPatch) -> None:
+    """A standby still answers the owner during a takeover, and counts from its beginning."""
+    right = Promises._promise
+
+    def promise(me: Promises, owner: NodeId, question: Question, rows: list[VolumeSet]) -> None:
+        right(me, owner, question, rows)
+        if epochs := {row.id: row.epoch for row in rows if row.is_lost}:
+            me._send(owner, evolve(question, epochs=epochs, is_answer=True))
+
+    patch.setattr(Promises, "_promise", promise)
+
+
+def has_no_fence(patch: pytest.MonkeyPatch) -> None:
+    """Only the agent ends a task whose lease has run out."""
+
+    async def hold(
+        fence: SimFence, tasks: Sequence[Leased], released: Collection[TaskId]
+    ) -> Mapping[TaskId, str]:
+        return {}
+
+    patch.setattr(SimFence, "hold", hold)
+
+
+def moves_before_the_last_snapshot(patch: pytest.MonkeyPatch) -> None:
+    """A planned takeover ends with a snapshot from before the tasks have stopped."""
+    right = Owner._last_snapshot
+
+    async def last_snapshot(owner: Owner, row: VolumeSet) -> tuple[int, str]:
+        have = (await owner._pool.contents(row.id)).snapshots
+        number, name = await right(owner, row)
+        return number, name and decide.newest_copy(row, have - {name})
+
+    patch.setattr(Owner, "_last_snapshot", last_snapshot)
+
+
+def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
+    """The leader takes the oldest of the offers."""
+
+    def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
+        offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
+        return min(offers, key=lambda one: order_of(one[1].snapshot), default=None)
+
+    patch.setattr(takeovers, "best_offer", best_offer)
+
+
+def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
+    """The loss is counted only until a second before the owner's last sign of life."""
+    patch.setattr(handlers, "UNHEARD_MS", -1_000)
+
+
+def begins_empty(patch: pytest.MonkeyPatch) -> None:
+    """A new owner begins with empty volumes instead of its copy."""
+    right = SimPool.begin
+
+    async def begin(pool: SimPool, set_id: str, epoch: int, base: str | None) -> None:
+        await right(pool, set_id, epoch, base)
+        live = pool._live(set_id)
+        live.data = dict.fromkeys(live.data, ())
+        live.sync()
+
+    patch.setattr(SimPool, "begin", begin)
+
+
+def keeps_nothing_aside(patch: pytest.MonkeyPatch) -> None:
+    """A former owner deletes the writes that no other node has."""
+    right = SimPool.retire
+    patch.setattr(SimPool, "retire", lambda pool, set_id, keeps: right(pool, set_id, keeps=False))
+
+
+def keeps_all_snapshots(patch: pytest.MonkeyPatch) -> None:
+    """No node deletes a snapshot that it no longer needs."""
+    patch.setattr(decide, "superfluous", lambda row, snapshots, needed: [])
+
+
+def never_promises(patch: pytest.MonkeyPatch) -> None:
+    """Only the leader renews a lease, so tasks stop with the majority."""
+
+    def send(*_: Any) -> None:
+        return None
+
+    patch.setattr(Promises, "_send", send)
