@@ -75,6 +75,8 @@ class Ledger(ControlChecker):
             live = host.storage.live.get(row.id)
             if row.owner == host.id and live is not None and live.epoch == row.epoch:
                 self.confirmed |= live.data
+        for asked in self._asked.values():  # the owner may not have taken the snapshot yet
+            asked |= {name: one[: len(self.confirmed[name])] for name, one in asked.items()}
 
     # --- the log ----------------------------------------------------------------------------------
 
