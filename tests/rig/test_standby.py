@@ -113,7 +113,7 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
     assert "/pool/" not in hosts.engines[third].docker("volume", "inspect", "t_old", "t_new")
 
 
-def test_a_new_volume_never_is_a_plain_one_and_goes_with_volume_rm(scene: Scene) -> None:
+def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: Scene) -> None:
     scene.cli.run("stack", "rm", "t")
     eventually(lambda: not scene.hosts.running("t_db"))
     scene.cli.run("volume", "rm", "t_old", "t_new")
@@ -123,6 +123,12 @@ def test_a_new_volume_never_is_a_plain_one_and_goes_with_volume_rm(scene: Scene)
     assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
     (listed,) = scene.cli.rows("volume", "inspect", "t_new")
     assert listed["size_bytes"] > 0
+    backup = str(scene.hosts.folder / "backup")
+    scene.cli.run("volume", "backup", "t_new", backup)
+    scene.shell("echo second > /new/file")
+    scene.cli.run("volume", "restore", "t_new", backup, "--force")
+    assert "first" == scene.shell("cat /new/file")
+    assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
 
     scene.cli.run("stack", "rm", "t")
     eventually(lambda: not scene.hosts.running("t_db"))

@@ -37,12 +37,8 @@ def facts_of(folder: Path, *, is_exact: bool = True) -> dict[str, list[object]]:
     found: dict[str, list[object]] = {}
     for path in (folder, *folder.rglob("*")):
         its = path.lstat()
-        facts: list[object] = [
-            its.st_mode,
-            its.st_uid,
-            its.st_gid,
-            0 if path.is_dir() else its.st_nlink,
-        ]
+        links = 0 if stat.S_ISDIR(its.st_mode) else its.st_nlink  # btrfs counts none for folders
+        facts: list[object] = [its.st_mode, its.st_uid, its.st_gid, links]
         facts.append(its.st_mtime_ns if is_exact else int(its.st_mtime))
         if path.is_symlink():
             facts.append(path.readlink())

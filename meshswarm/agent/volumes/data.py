@@ -179,7 +179,10 @@ class VolumeData:
             await self.remove(name)
         await self.create(name, labels)
         if source is not None and (folder := await self._folder(name)) is not None:
-            await self._call(folders.replace, folder, source)
+            is_in_set = folders.in_set(await self._inspect(name))
+            await self._call(
+                folders.replace_in_set if is_in_set else folders.replace, folder, source
+            )
             return
         async with self.reading(staged) as pieces:
             await self.write(name, pieces)

@@ -4,6 +4,7 @@ Unlike the engine's archive API, tar keeps extended attributes, holes and exact 
 only into empty folders, where no link of an earlier archive can lead it outside.
 """
 
+import ctypes
 import fcntl
 import os
 import re
@@ -31,6 +32,8 @@ FILES_CHANGED = 1
 """Tar's exit code for a whole archive of files that changed while they were read."""
 
 QUOTED_BYTES = 400
+
+_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 _SHRUNK = re.compile(rb".*?tar: (.*): File shrank by [0-9]+ bytes?; padding with zeros$")
 
@@ -88,6 +91,22 @@ def replace(folder: Path, staged: Path) -> None:
         _reset(folder)
         is_same_disk = folder.stat().st_dev == staged.stat().st_dev
         _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder), stdin=lock)
+    sync(folder)
+
+
+def replace_in_set(folder: Path, staged: Path) -> None:
+    """Give a folder of a set the content of `staged` in one step, so no snapshot has a mixture."""
+    scratch = folder.parents[1] / "scratch" / folder.name
+    with _locked(folder) as lock:
+        _run("rm", "-rf", str(scratch), stdin=lock)
+        try:
+            _run("cp", "-aT", "--preserve=xattr", str(staged), str(scratch), stdin=lock)
+            sync(scratch)
+            rename = ctypes.CDLL(None, use_errno=True).renameat2
+            if rename(_AT_FDCWD, bytes(scratch), _AT_FDCWD, bytes(folder), _RENAME_EXCHANGE):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        finally:
+            _run("rm", "-rf", str(scratch), stdin=lock)
     sync(folder)
 
 

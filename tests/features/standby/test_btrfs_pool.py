@@ -13,6 +13,7 @@ from types import SimpleNamespace
 
 import docker
 import pytest
+from attrs import evolve
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
@@ -21,9 +22,10 @@ from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
 from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.node import NodeRole
-from meshswarm.model.volume_set import PoolFacts
+from meshswarm.model.volume_set import Change, PoolFacts, VolumeSet
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.volume_files import facts_of, fill
@@ -146,6 +148,30 @@ async def test_a_node_without_sets_has_no_pool(host):
 async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
     monkeypatch.setattr(storage, "find", lambda program: "btrfs" not in program)
     assert "a program is missing: install btrfs-progs" == (await host.pool().look()).obstacle
+
+
+async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_set(host):
+    sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
+    pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
+    assert "no room for a volume pool" in (await pool.look()).obstacle
+    owner = Owner("a", pool, dict, int)
+    row = VolumeSet(id=SET, names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
+    with pytest.raises(Conflict, match="no room for a volume pool"):
+        await owner.work(row)
+    report = await owner.work(
+        evolve(row, names=(), changes={host.name: Change.RELEASE}, revision=2)
+    )
+    assert (2, "") == (report.revision, report.obstacle)
+
+
+async def test_nodes_that_share_an_engine_take_a_volume_over_from_each_other(host):
+    owner, standby = await host.owner(), host.pool("b")
+    await copy(owner, standby, "1-1-0")
+    await standby.check_absent(SET, [host.name])
+    await standby.begin(SET, 2, "1-1-0")
+    await standby.attach(SET, host.name, adopts=False, must_exist=True)
+    await owner.retire(SET, keeps=True)
+    assert str(host.data(standby)) == host.volume()["Options"]["device"]
 
 
 async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(host):
@@ -346,8 +372,13 @@ async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(ho
         await data.write(staged, pieces)
     (host.data(pool) / "later").touch()
     await data.replace(host.name, staged)
-    data.close()
     assert facts == facts_of(host.data(pool))
+    large = Path(host.api.volumes.get(staged).attrs["Mountpoint"], "large")
+    await asyncio.to_thread(large.write_bytes, b"x" * (300 * MIB))
+    with pytest.raises(Conflict, match="full"):
+        await data.replace(host.name, staged)
+    data.close()
+    assert facts == facts_of(host.data(pool)), "a restore that fails changes nothing"
 
 
 async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):

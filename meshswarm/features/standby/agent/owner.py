@@ -76,7 +76,8 @@ class Owner:
         pool, found = self._pool, await self._pool.contents(row.id)
         if decide.is_ahead(row, found.epoch, found.snapshots):
             raise Conflict(AHEAD)
-        if found.epoch != row.epoch:
+        # Volumes that never got into a set must be able to leave it, even if no pool can be made.
+        if found.epoch != row.epoch and (row.names or row.started_epoch):
             await self._begin(row, found)
         for name, change in row.changes.items():
             if not change.joins:

@@ -43,6 +43,10 @@ LOOK_S = 0.5
 EMPTY_LOOKS = 60
 """After this many measurements without data, the pool is removed."""
 
+LOW_S = 120.0
+"""How long a pool counts as low after it was. A copy that does not fit frees its room again and
+again, and the facts must not change each time."""
+
 SWEEP_S = 60.0
 """The time between two attempts to finish deletions that were interrupted."""
 
@@ -84,7 +88,7 @@ class BtrfsPool:
         self._storage_lock = asyncio.Lock()
         self._volume_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._contents: dict[str, Contents] = {}
-        self._changes, self._sweep_at_s = 0, 0.0
+        self._changes, self._sweep_at_s, self._low_until_s = 0, 0.0, 0.0
 
     # --- the file system --------------------------------------------------------------------------
 
@@ -123,26 +127,29 @@ class BtrfsPool:
 
     async def run(self) -> None:
         """Keep room in the pool while it exists, until cancelled."""
-        empty_looks, complaint = 0, ""
         try:
-            while True:
-                try:
-                    async with self.used():
-                        is_open = self._is_open.is_set()
-                        is_empty = is_open and await self._tend()
-                    if not is_open:
-                        await self._is_open.wait()
-                    empty_looks, complaint = empty_looks + 1 if is_empty else 0, ""
-                    if empty_looks >= EMPTY_LOOKS:
-                        await self._remove()
-                except MeshswarmError as error:
-                    if complaint != error.message:
-                        log.warning("%s", complaint := error.message)
-                    if not self._is_open.is_set():
-                        await asyncio.sleep(10 * LOOK_S)
-                await asyncio.sleep(LOOK_S)
+            await self._keep_tending()
         finally:
+            try:
+                await self._remove()  # a node that has left the cluster never runs again
+            except MeshswarmError as error:
+                log.warning("%s", error.message)
             self._engine.close()
+
+    async def _keep_tending(self) -> None:
+        empty_looks, complaint = 0, ""
+        while True:
+            try:
+                async with self.used():
+                    is_empty = self._is_open.is_set() and await self._tend()
+                await self._is_open.wait()
+                empty_looks, complaint = empty_looks + 1 if is_empty else 0, ""
+                if empty_looks >= EMPTY_LOOKS:
+                    await self._remove()
+            except MeshswarmError as error:
+                if complaint != error.message:
+                    log.warning("%s", complaint := error.message)
+            await asyncio.sleep(LOOK_S if self._is_open.is_set() else 10 * LOOK_S)
 
     async def _tend(self) -> bool:
         """Grow the pool, and finish interrupted deletions. Return whether it is empty."""
@@ -162,8 +169,9 @@ class BtrfsPool:
         storage = self._storage
         async with self._storage_lock:
             await storage.grow(more_bytes)
-        # The second limit keeps the facts from changing at each measurement.
-        is_low = storage.free_bytes < storage.low_bytes * (1.5 if self.facts.low_space else 1)
+        if storage.free_bytes < storage.low_bytes:
+            self._low_until_s = time.monotonic() + LOW_S
+        is_low = time.monotonic() < self._low_until_s
         if is_low != bool(self.facts.low_space):
             low = f"the volume pool in {self.root.parent} has only {size(storage.free_bytes)} free"
             self.facts = evolve(self.facts, low_space=low if is_low else "")
@@ -176,13 +184,14 @@ class BtrfsPool:
             raise Conflict(f"there is no room for {what}", hint="see `meshswarm help standby`")
 
     async def _remove(self) -> None:
+        """Remove the pool if it is empty and unused. Later users wait, and create it again."""
         async with self._storage_lock:
             with translated(self._where):
-                if not self._storage.is_on_device and self._users == 0:
+                if self._is_open.is_set() and not self._storage.is_on_device and not self._users:
                     self._is_open.clear()
                     if await self._do(self._survey) == (True, []):
                         await self._storage.remove()
-                        self.facts = evolve(self.facts, low_space="")
+                        self.facts, self._low_until_s = evolve(self.facts, low_space=""), 0.0
                         self._on_facts()
 
     async def discard(self, path: Path) -> None:

@@ -55,6 +55,11 @@ class Storage:
         self._settings, self._engine_pid = settings, engine_pid
         self._folder = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}")
         self.root, self._file = self._folder / "pool", self._folder / "pool.img"
+        self._new = self._file.with_suffix(".new")
+        self._no_room = (
+            f"the disk of {settings.volume_pool_dir} has no room for a volume pool: free some "
+            "space there, or set volume_pool_dir or volume_pool_device"
+        )
         self._device, self._label = settings.volume_pool_device, f"meshswarm-{me.node_id}"
         self.is_on_device = False
         """Whether the device is known to have this node's pool."""
@@ -81,8 +86,12 @@ class Storage:
         has_module = Path("/dev/btrfs-control").exists()
         if not has_module and "btrfs" not in Path("/proc/filesystems").read_text():
             return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
-        if not Path("/dev/loop-control").exists() and self._source() == str(self._file):
+        if self._source() != str(self._file):
+            return ""
+        if not Path("/dev/loop-control").exists():
             return "the kernel has no loop devices: run `modprobe loop`, or set volume_pool_device"
+        if not self._file.exists() and not self._new.exists() and self._growth(0) < SMALLEST_BYTES:
+            return self._no_room
         return ""
 
     def _source(self) -> str:
@@ -148,14 +157,11 @@ class Storage:
             self.is_on_device = True
 
     async def _create_file(self) -> None:
-        new = self._file.with_suffix(".new")
+        new = self._new
         await asyncio.to_thread(new.unlink, missing_ok=True)
         total = min(2 * headroom(0), await asyncio.to_thread(self._growth, 0))
         if total < SMALLEST_BYTES:
-            raise Conflict(
-                f"the disk of {self._folder.parent} has no room for a volume pool",
-                hint="free some space there, or set volume_pool_dir or volume_pool_device",
-            )
+            raise Conflict(self._no_room)
         await asyncio.to_thread(_allocate, new, total)
         await system.run("mkfs.btrfs", "--quiet", "--nodiscard", "--label", self._label, new)
         await asyncio.to_thread(new.rename, self._file)
@@ -180,7 +186,8 @@ class Storage:
 
     def _growth(self, total_bytes: int) -> int:
         """Return how much a file of this size may grow before its disk is low."""
-        disk, settings = shutil.disk_usage(self._folder), self._settings
+        nearest = next(one for one in (self._folder, *self._folder.parents) if one.exists())
+        disk, settings = shutil.disk_usage(nearest), self._settings
         spared = min(settings.low_disk_bytes, disk.total * settings.low_disk_percent // 100)
         room = disk.free - max(spared, 64 * MIB)
         if settings.volume_pool_max_bytes:
