@@ -26,11 +26,11 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
         _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
 
 
-def memfd_create(name: str) -> int:
+def memfd_create(name: str, flags: int = 0) -> int:
     """Return the descriptor of a new file in memory. Other programs do not inherit it."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create(name)
-    return _call("memfd_create", name.encode(), 1)  # MFD_CLOEXEC
+        return os.memfd_create(name, os.MFD_CLOEXEC | flags)
+    return _call("memfd_create", name.encode(), 1 | flags)  # MFD_CLOEXEC
 
 
 def _call(function: str, *arguments: int | bytes | None) -> int:

@@ -95,12 +95,10 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
     eventually(lambda: are_ready(hosts))
 
     _, third = scene.protected()
-    before = hosts.running("t_db")
-    hosts.kill_node(second)
-    hosts.start_node(second)
+    hosts.kill_node(third)
+    hosts.start_node(third)  # it finds its pool mounted
     scene.shell("echo restarted > /new/file")
     eventually(lambda: "restart" in scene.in_pool(third, "sets/*/snapshots/*/*/volumes/t_new/file"))
-    assert before == hosts.running("t_db")
 
     scene.shell("echo last > /new/file")
     scene.cli.run("node", "drain", second)

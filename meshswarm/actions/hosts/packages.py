@@ -10,6 +10,8 @@ class Program:
     name: str
     apt: str
     dnf: str
+    is_in_rhel: bool = True
+    """Whether RHEL and its relatives have the package. Of the systems with dnf, Fedora has all."""
 
 
 PROGRAMS = (
@@ -17,6 +19,7 @@ PROGRAMS = (
     Program("ip", apt="iproute2", dnf="iproute"),
     Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
+    Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_in_rhel=False),
     Program("tar", apt="tar", dnf="tar"),
 )
 

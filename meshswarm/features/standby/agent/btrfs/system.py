@@ -17,9 +17,13 @@ from subprocess import DEVNULL, PIPE
 from attrs import frozen
 
 from meshswarm.agent.network.programs import find
+from meshswarm.formats.linux_calls import memfd_create
 
 PIECE_BYTES = 256 << 10
 QUOTED_BYTES = 400
+
+_MFD_ALLOW_SEALING, _F_ADD_SEALS, _F_SEAL_GROW = 2, 1033, 4
+"""Some builds of Python lack these constants."""
 
 _FIRST_INODE = 256
 _GET_SUBVOL_INFO, _SUBVOL_INFO = 0x81F8943C, struct.Struct("=280xQQ16s16s24xQ144x")
@@ -36,9 +40,9 @@ async def running(
     The program ends with a block that fails, and with this process. So it cannot disturb the next
     attempt.
     """
-    with os.fdopen(os.memfd_create("errors", os.MFD_ALLOW_SEALING), "r+b", 0) as errors:
+    with os.fdopen(memfd_create("errors", _MFD_ALLOW_SEALING), "r+b", 0) as errors:
         errors.truncate(PIECE_BYTES)  # unlike a pipe, it needs no reader; it drops what is too much
-        fcntl.fcntl(errors, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+        fcntl.fcntl(errors, _F_ADD_SEALS, _F_SEAL_GROW)
         process = await asyncio.create_subprocess_exec(
             *("setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)),
             stdin=stdin,
