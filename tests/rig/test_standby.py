@@ -112,15 +112,14 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
 
 
 def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: Scene) -> None:
-    scene.cli.run("stack", "rm", "t")
+    scene.cli.try_("stack", "rm", "t")  # the first test leaves these behind
     eventually(lambda: not scene.hosts.running("t_db"))
-    scene.cli.run("volume", "rm", "t_old", "t_new")
+    scene.cli.try_("volume", "rm", "t_old", "t_new")
     scene.deploy("new", standby=True)
     scene.shell("echo first > /new/file")
     owner, _ = scene.protected()
     assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
-    (listed,) = scene.cli.rows("volume", "inspect", "t_new")
-    assert listed["size_bytes"] > 0
+    eventually(lambda: bool(scene.cli.rows("volume", "inspect", "t_new")[0]["size_bytes"]))
     backup = str(scene.hosts.folder / "backup")
     scene.cli.run("volume", "backup", "t_new", backup)
     scene.shell("echo second > /new/file")

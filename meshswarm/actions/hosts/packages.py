@@ -10,8 +10,8 @@ class Program:
     name: str
     apt: str
     dnf: str
-    is_in_rhel: bool = True
-    """Whether RHEL and its relatives have the package. Of the systems with dnf, Fedora has all."""
+    is_optional: bool = False
+    """Whether only hosts with apt, and Fedora, get it. RHEL and its relatives lack the package."""
 
 
 PROGRAMS = (
@@ -19,7 +19,7 @@ PROGRAMS = (
     Program("ip", apt="iproute2", dnf="iproute"),
     Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
-    Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_in_rhel=False),
+    Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
     Program("tar", apt="tar", dnf="tar"),
 )
 

@@ -89,8 +89,8 @@ _APT = "DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l apt-get -q -o DPkg::Lo
 def missing_packages(facts: Facts) -> list[str]:
     """Return the packages that the host lacks, by Debian's names on systems that we do not know."""
     lacking = [one for one in PROGRAMS if one.name not in facts.programs]
-    if facts.installer == "dnf" and facts.system != "fedora":
-        lacking = [one for one in lacking if one.is_in_rhel]
+    if facts.installer != "apt" and not facts.system.startswith("fedora"):
+        lacking = [one for one in lacking if not one.is_optional]
     names = [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
     python = python_package(facts.installer, facts.system, facts.has_old_python)
     return names if facts.python or python is None else [python, *names]

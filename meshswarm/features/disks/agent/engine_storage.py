@@ -78,15 +78,17 @@ class EngineStorage(EngineConnection):
             api = client.api_version if version_lt(client.api_version, USAGE_API) else USAGE_API
             response = client.get(f"{client.base_url}/v{api}/system/df", timeout=SLOW_S)
             response.raise_for_status()
-            usage = response.json()
+            usage, volumes = response.json(), client.volumes()["Volumes"] or ()
         sizes = defaultdict[tuple[ItemKind, str], int](int)
         for one in usage.get("Containers") or ():
             sizes[ItemKind.CONTAINER, self._task_of(one)] += one.get("SizeRw", 0)
         for one in usage.get("Images") or ():
             sizes[ItemKind.IMAGE, one["Id"]] = one["Size"] - max(0, one.get("SharedSize", 0))
         for one in usage.get("Volumes") or ():
-            told, folder = (one.get("UsageData") or {}).get("Size", -1), folders.in_set(one)
-            sizes[ItemKind.VOLUME, one["Name"]] = folders.size_of(folder) if folder else told
+            sizes[ItemKind.VOLUME, one["Name"]] = (one.get("UsageData") or {}).get("Size", -1)
+        for one in volumes:  # the engine does not measure those with a standby
+            if folder := folders.in_set(one):
+                sizes[ItemKind.VOLUME, one["Name"]] = folders.size_of(folder)
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
             self._fresh_until_s = began_s + REUSE * took_s
