@@ -21,7 +21,7 @@ from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
-from meshswarm.control.standby.takeovers import drive_takeovers
+from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
 from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
@@ -112,8 +112,9 @@ def _decided(
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
-    drive_takeovers(state, judged.silent_ms, liveness, policy)
-    shape_sets(state)
+    if not sets_rest(state, dirty):
+        drive_takeovers(state, judged.silent_ms, liveness, policy)
+        shape_sets(state)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     changed = None if dirty is None else dirty | state.changed
     move_misfits(state, changed)
@@ -129,8 +130,9 @@ def _decided(
     # The nodes' free resources are final only now.
     waiting = _services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
-    shape_sets(state)  # again, for the tasks that have just got a node
-    choose_standbys(state)
+    if not sets_rest(state, dirty):
+        shape_sets(state)  # again, for the tasks that have just got a node
+        choose_standbys(state)
     settle_revisions(state)
     return Decision(
         commands=tuple(state.commands),
