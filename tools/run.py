@@ -37,6 +37,7 @@ DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
 SEED_SAMPLE = (
     ("-m", "tools.sim", "--world", "ideal", "--seeds", "1..10"),
     ("-m", "tools.sim", "--seeds", "1..10"),
+    ("-m", "tools.sim", "--world", "standby", "--ms", "40000", "--seeds", "1..12"),
 )
 """The simulated runs of CI. `sim --minutes N` looks for new seeds."""
 
@@ -191,6 +192,7 @@ def test_long() -> int:
         run(*WITH_ENGINE, "-n", str(CORES), *SPREAD, *examples),
         sim(("--world", "ideal", "--seeds", "1..100")),
         sim(("--seeds", "1..120")),
+        sim(("--world", "standby", "--ms", "40000", "--seeds", "1..1000")),
         chaos(("--minutes", "10")),
         bench(("many_tasks", "--only", "placed", "--size", "50000")),
     )

@@ -136,7 +136,7 @@ class Switch:
     target: NodeId
     at_ms: int
     lost_ms: int | None = 0
-    """At most this many milliseconds of writes were lost; None if that is not known."""
+    """How many milliseconds of writes before the source fell silent were lost; None if unknown."""
 
 
 @frozen(kw_only=True)

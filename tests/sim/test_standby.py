@@ -1,0 +1,50 @@
+"""Volume sets keep their rules under faults, and the ledger finds planted mistakes.
+
+CI also runs a few seeds by the command line. `python3 tools/run.py test --long` runs 1,000.
+"""
+
+import re
+from collections.abc import Callable
+
+import pytest
+
+from tests.sim.mutants import standbys
+from tools.sim.standby.run import run
+
+TROUBLE_MS = 40_000
+
+SEEDS = 100
+"""Each mistake must show within this number of seeds."""
+
+TWO = "two copies of .* can answer"
+
+Mistake = Callable[[pytest.MonkeyPatch], None]
+
+BITES: dict[Mistake, tuple[int, str]] = {
+    standbys.switches_without_waiting: (16, TWO),
+    standbys.offers_while_bound: (17, TWO),
+    standbys.goes_on_promising: (3, TWO),
+    standbys.has_no_fence: (12, TWO),
+    standbys.moves_before_the_last_snapshot: (3, "a planned move of .* loses writes"),
+    standbys.prefers_the_older_copy: (16, "an older copy of .* wins"),
+    standbys.understates_the_loss: (54, "loses .* but .* are stated"),
+    standbys.begins_empty: (3, "with other data: 0 writes"),
+    standbys.keeps_nothing_aside: (3, "has not kept the writes"),
+    standbys.keeps_all_snapshots: (1, "snapshots pile up"),
+    standbys.never_promises: (1, "although the faults are harmless"),
+}
+"""For each mistake: a seed that has shown it, which is tried first, and the violation."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mistake", BITES, ids=lambda mistake: mistake.__name__)
+def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, mistake: Mistake) -> None:
+    mistake(monkeypatch)
+    first, words = BITES[mistake]
+    found = (run(seed, safety_ms=TROUBLE_MS).violation for seed in (first, *range(1, SEEDS + 1)))
+    assert re.search(words, next(filter(None, found), "nothing found"))
+
+
+def test_every_mistake_has_its_bite() -> None:
+    made = vars(standbys).values()
+    assert {one for one in made if getattr(one, "__module__", "") == standbys.__name__} == {*BITES}
