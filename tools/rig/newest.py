@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tools import with_engine
-from tools.rig import debian
+from tools.rig import debian, postgres
 from tools.rig.debian import PINS, CannotRun, call
 from tools.rig.engine import SUITE_VARIABLE
 from tools.rig.rig import CLONE_NEWNET
@@ -34,6 +34,7 @@ def main(arguments: Sequence[str]) -> int:
     programs = debian.layer("test-programs", TEST_PROGRAMS)
     python = _python_layer(programs)
     with_engine.install_traefik()
+    postgres.install()
     with debian.mounted(programs, python) as root:
         signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C is for pytest; wait for its end
         command = [f"{VENV}/bin/python", "-m", "pytest", "-o", "testpaths=tests/rig", *arguments]

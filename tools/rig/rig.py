@@ -172,6 +172,10 @@ class Rig:
                 process.kill()
                 process.wait()
 
+    def pids(self, host: str) -> list[int]:
+        """Return the processes on the host's own network, which excludes its containers."""
+        return _pids_in(self.namespace(host))
+
     def kill_all(self, host: str) -> None:
         """Kill every process of the host and wait until they are gone."""
         self.reap(host)

@@ -1,0 +1,354 @@
+"""PostgreSQL with a standby loses its hosts, while clients record each confirmed write."""
+
+import itertools
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
+from tests.support.dev import eventually
+from tools.rig import postgres
+from tools.rig.database import NAMES, VOLUME, Database, database_hosts, more_writes, next_server
+from tools.rig.postgres import Write, Writer
+
+pytestmark = pytest.mark.engines
+
+log = logging.getLogger(__name__)
+
+BTRFS = """#!/bin/sh
+faults=$(dirname "$0")
+if [ "$2" = send ] && [ -e "$faults/stall" ]; then
+    REAL "$@" | { head -c 4000; : > "$faults/struck"
+        while [ -e "$faults/stall" ]; do sleep 0.1; done; cat; }
+elif [ "$2" = send ] && [ -e "$faults/garble" ]; then
+    REAL "$@" | { head -c 4000; head -c 64 | tr '\\0-\\377' '\\1-\\377\\0'; cat; }
+elif [ "$2" = send ] && [ -e "$faults/shorten" ]; then
+    REAL "$@" | head -c -10
+else
+    exec REAL "$@"
+fi
+"""
+"""Spoils the streams of `btrfs send` while a file beside it says so. The last ten bytes of a
+stream are its end command."""
+
+SYSTEMCTL = '#!/bin/sh\n[ -e "$(dirname "$0")/shutdown" ] && echo stopping || echo running\n'
+
+
+@pytest.fixture(scope="module")
+def faults(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the folder that is first on the nodes' PATH."""
+    folder = tmp_path_factory.mktemp("bin")
+    btrfs = BTRFS.replace("REAL", str(shutil.which("btrfs")))
+    for name, text in {"btrfs": btrfs, "systemctl": SYSTEMCTL}.items():
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def deployed(faults: Path) -> Iterator[Database]:
+    if obstacle := postgres.install():
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(obstacle)
+    with database_hosts({"PATH": f"{faults}:{os.environ['PATH']}"}) as database:
+        database.deploy()
+        yield database
+
+
+@pytest.fixture
+def db(deployed: Database) -> Database:
+    deployed.power_on()
+    return deployed
+
+
+@contextmanager
+def fault(faults: Path, name: str) -> Iterator[None]:
+    (faults / name).touch()
+    try:
+        yield
+    finally:
+        (faults / name).unlink()
+
+
+def watch_for(seconds: float) -> None:
+    """Give something that must not happen the time to happen."""
+    until_s = time.monotonic() + seconds
+    eventually(lambda: time.monotonic() > until_s)
+
+
+def missing(db: Database, *writers: Writer) -> list[list[Write]]:
+    """Return the lost writes of each server in turn, and check what holds after every fault.
+
+    No server confirms a write that was sent after its successor's first confirmation. The rows are
+    a gapless prefix of each server's writes, and no row was made up.
+    """
+    writes = sorted((one for each in writers for one in each.confirmed), key=lambda w: w.sent_s)
+    servers = sorted({one.server for one in writes})
+    turns = [[one for one in writes if one.server == server] for server in servers]
+    for old, new in itertools.pairwise(turns):
+        assert old[-1].sent_s < min(one.confirmed_s for one in new)
+    rows = db.rows()
+    sent = {one.number for one in writes}.union(*(one.in_doubt for one in writers))
+    assert set() == {one for one in rows if one >= min(sent)} - sent
+    lost = [[one for one in turn if one.number not in rows] for turn in turns]
+    for turn, gone in zip(turns, lost, strict=True):
+        kept = (one for one in turn if one.number in rows)
+        assert not gone or [] == [one for one in kept if one.sent_s > gone[0].confirmed_s]
+    return lost
+
+
+def stated_loss_s(db: Database) -> float:
+    switch = db.row().last_switch
+    assert switch is not None
+    assert (TakeoverKind.LOST, True) == (switch.kind, switch.lost_ms is not None)
+    return switch.lost_ms / 1_000
+
+
+def check_loss(lost: list[Write], safe: Write, stated_s: float) -> None:
+    """Check that the lost writes came after one that was copied, and within the stated time."""
+    span_s = lost[-1].sent_s - lost[0].confirmed_s if lost else 0
+    log.info("lost=%d writes in %.1fs stated=%.1fs", len(lost), span_s, stated_s)
+    assert [] == [one for one in lost if one.number <= safe.number]
+    assert span_s <= stated_s
+
+
+def runs_on(db: Database) -> list[str]:
+    return [one.host for one in db.hosts.running("t_db")]
+
+
+def rows_aside(db: Database, host: str, folder: Path) -> set[int]:
+    """Save the host's newest aside, remove it, and return the rows that PostgreSQL finds in it."""
+    name = next(one for one in db.cli.rows("volume", "aside", "ls") if one["node"] == host)["name"]
+    db.cli.run("volume", "aside", "save", name, str(folder / "aside.tar"))
+    db.cli.run("volume", "aside", "rm", name, "--yes")
+    (data := folder / "data").mkdir()
+    subprocess.run(["tar", "--numeric-owner", "-xf", folder / "aside.tar", "-C", data], check=True)
+    return postgres.numbers_in(db.hosts.engines[host], data)
+
+
+# --- power cuts -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("leads", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_the_standby_takes_over_after_a_power_cut(db: Database, leads: bool) -> None:
+    primary, standby, third = db.protected()
+    db.elect(primary if leads else third)
+    before = db.rows()
+    with db.writer(third).writing() as writer:
+        safe = db.copied(more_writes(writer))
+        db.cut_power(primary)
+        next_server(writer, safe)
+        more_writes(writer)
+    lost, later = missing(db, writer)
+    check_loss(lost, safe, stated_loss_s(db))
+    assert ([], [standby]) == (later, runs_on(db))
+    assert before <= db.rows()
+
+
+@pytest.mark.long
+def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -> None:
+    primary, standby, _ = db.protected()
+    db.elect(standby)
+    with db.writer(primary).writing() as writer:
+        more_writes(writer)
+        db.cut_power(standby)
+        watch_for(1.5 * LEASE_S)
+        more_writes(writer)
+        db.power_on()
+        db.copied(more_writes(writer))
+    assert [[]] == missing(db, writer)
+
+
+@pytest.mark.long
+def test_the_data_survives_power_cuts_of_both_hosts_in_turn(db: Database) -> None:
+    turns: list[tuple[Write, float]] = []
+    with db.writer(*NAMES).writing() as writer:
+        for _ in range(2):
+            primary, _, _ = db.protected()
+            safe = db.copied(more_writes(writer))
+            db.cut_power(primary)
+            next_server(writer, safe)
+            turns.append((safe, stated_loss_s(db)))
+            db.power_on()
+    *lost, later = missing(db, writer)
+    for gone, (safe, stated_s) in zip(lost, turns, strict=True):
+        check_loss(gone, safe, stated_s)
+    assert [] == later
+
+
+# --- a primary that lives on ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "cut", ["all", *(pytest.param(one, marks=pytest.mark.long) for one in ("inbound", "tcp"))]
+)
+def test_two_sides_of_a_partition_never_confirm_at_once(
+    db: Database, cut: str, tmp_path: Path
+) -> None:
+    def filter_links(verb: str) -> None:
+        """Unlike `Rig.drop`, this comes before the rule with which a node admits the overlay."""
+        for source, target in itertools.permutations(NAMES, 2):
+            if primary == target or (primary == source and cut != "inbound"):
+                match = ("-s", rig.address(source), "-p", "tcp" if cut == "tcp" else "all")
+                rule = ("-t", "raw", verb, "PREROUTING", *match, "-j", "DROP")
+                rig.run(target, "iptables", "-w", *rule)
+
+    rig, (primary, standby, third) = db.hosts.rig, db.protected()
+    with db.writer(primary).writing() as inside, db.writer(third).writing() as outside:
+        safe = db.copied(more_writes(outside))
+        filter_links("-A")
+        try:
+            alone = more_writes(inside, 5)
+            next_server(outside, safe)
+            more_writes(outside)
+        finally:
+            filter_links("-D")
+        next_server(inside, safe)
+    lost, later = missing(db, inside, outside)
+    check_loss(lost, safe, stated_loss_s(db) + LEASE_S)
+    assert alone in lost
+    db.protected()
+    assert ([], [standby]) == (later, runs_on(db))
+    assert {one.number for one in lost} <= rows_aside(db, primary, tmp_path)
+
+
+@pytest.mark.long
+def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database) -> None:
+    primary, standby, third = db.protected()
+    with db.writer(primary).writing() as inside, db.writer(third).writing() as outside:
+        safe = db.copied(more_writes(outside))
+        db.hosts.signal_node(primary, signal.SIGSTOP)
+        try:
+            next_server(outside, safe)
+            eventually(lambda: [standby] == runs_on(db))
+        finally:
+            db.hosts.signal_node(primary, signal.SIGCONT)
+        next_server(inside, safe)
+    lost, later = missing(db, inside, outside)
+    check_loss(lost, safe, stated_loss_s(db) + LEASE_S)
+    assert ([], [standby]) == (later, runs_on(db))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("event", ["restart", "kill", "blip", "election"])
+def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
+    primary, _, third = db.protected()
+    db.elect(primary)
+    with db.writer(third).writing() as writer:
+        more_writes(writer)
+        if event == "election":
+            db.elect(third)
+        elif event == "blip":
+            db.hosts.rig.unplug(primary)
+            watch_for(LEASE_S / 2)
+            db.hosts.rig.plug(primary)
+        else:
+            (db.hosts.stop_node if event == "restart" else db.hosts.kill_node)(primary)
+            db.hosts.start_node(primary)
+        watch_for(1.5 * LEASE_S)
+        db.copied(more_writes(writer))
+    assert ([[]], [primary]) == (missing(db, writer), runs_on(db))
+
+
+# --- streams that break ---------------------------------------------------------------------------
+
+
+@pytest.mark.long
+def test_a_send_that_is_killed_halfway_leaves_a_whole_copy(db: Database, faults: Path) -> None:
+    @contextmanager
+    def halfway() -> Iterator[None]:
+        (faults / "struck").unlink(missing_ok=True)
+        with fault(faults, "stall"):
+            eventually((faults / "struck").exists)
+            yield
+
+    primary, standby, third = db.protected()
+    with db.writer(third).writing() as writer:
+        safe = db.copied(more_writes(writer))
+        for host in (standby, primary):
+            with halfway():
+                db.hosts.kill_node(host)
+            db.hosts.start_node(host)
+            safe = db.copied(more_writes(writer))
+        with halfway():
+            db.cut_power(primary)
+        next_server(writer, safe)
+    lost, later = missing(db, writer)
+    check_loss(lost, safe, stated_loss_s(db))
+    assert (True, []) == (bool(lost), later)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("damage", ["garble", "shorten"])
+def test_a_damaged_stream_never_becomes_a_copy(db: Database, faults: Path, damage: str) -> None:
+    primary, _, third = db.protected()
+    with db.writer(third).writing() as writer:
+        more_writes(writer)
+        with fault(faults, damage):
+            eventually(lambda: bool(db.row().standbys[0].obstacle))
+        safe = db.copied(more_writes(writer))
+        eventually(lambda: [(CopyState.WHOLE, "")] == states(db))
+        with fault(faults, damage):
+            watch_for(3)
+            unsent = more_writes(writer)
+            eventually(lambda: bool(db.row().standbys[0].obstacle))
+            db.cut_power(primary)
+        next_server(writer, safe)
+    lost, later = missing(db, writer)
+    check_loss(lost, safe, stated_loss_s(db))
+    assert (True, []) == (unsent in lost, later)
+
+
+def states(db: Database) -> list[tuple[CopyState, str]]:
+    return [(one.state, one.obstacle) for one in db.row().standbys]
+
+
+# --- planned moves, and the way back --------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "way",
+    ["shutdown", *(pytest.param(one, marks=pytest.mark.long) for one in ("drain", "move"))],
+)
+def test_a_planned_move_loses_nothing(db: Database, faults: Path, way: str) -> None:
+    primary, standby, third = db.protected()
+    with db.writer(third).writing() as writer:
+        first = more_writes(writer)
+        if way == "move":
+            db.cli.run("volume", "move", VOLUME, "--to", third)
+        elif way == "drain":
+            db.cli.run("node", "drain", primary)
+            next_server(writer, first)
+            db.cli.run("node", "activate", primary)
+        else:
+            with fault(faults, "shutdown"):
+                assert 0 == db.hosts.stop_node(primary)
+            db.cut_power(primary)
+        next_server(writer, first)
+        more_writes(writer)
+    assert [[], []] == missing(db, writer)
+    assert [third if way == "move" else standby] == runs_on(db)
+    assert TakeoverKind.PLANNED is db.row().last_switch.kind
+
+
+@pytest.mark.long
+def test_a_snapshot_is_a_way_back_also_after_a_takeover(db: Database, tmp_path: Path) -> None:
+    primary, standby, third = db.protected()
+    with db.writer(third).writing() as writer:
+        before = more_writes(writer)
+        db.cli.run("volume", "snapshot", "create", VOLUME, "-m", "before the import")
+        after = db.copied(more_writes(writer))
+        db.cut_power(primary)
+        latest = next_server(writer, before)
+    (snapshot,) = db.cli.rows("volume", "snapshot", "ls", VOLUME)
+    db.cli.run("volume", "snapshot", "restore", VOLUME, snapshot["name"], "--yes")
+    lost, _ = missing(db, writer)
+    assert (False, True, False) == (before in lost, after in lost, latest.number in db.rows())
+    assert {after.number, latest.number} <= rows_aside(db, standby, tmp_path)
