@@ -92,6 +92,8 @@ def decide(
         stranded |= more
         state = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable)
         decision = _decided(state, dirty, liveness, policy)
+    if kept is not None:
+        kept.quiet_view = None if decision.commands else view
     if not (stranded and decision.commands):
         return decision
     # Once these commands are carried out, the tasks that stayed may have their turn after all.
@@ -112,7 +114,7 @@ def _decided(
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
-    if not sets_rest(state, dirty):
+    if not sets_rest(state):
         drive_takeovers(state, judged.silent_ms, liveness, policy)
         shape_sets(state)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
@@ -130,7 +132,7 @@ def _decided(
     # The nodes' free resources are final only now.
     waiting = _services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
-    if not sets_rest(state, dirty):
+    if not sets_rest(state):
         shape_sets(state)  # again, for the tasks that have just got a node
         choose_standbys(state)
     settle_revisions(state)

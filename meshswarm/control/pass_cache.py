@@ -5,6 +5,7 @@ from attrs import Factory, frozen
 from meshswarm.control.scheduling.loads import Loads
 from meshswarm.control.services.idle_slots import IdleSlots
 from meshswarm.control.volumes.users import VolumeUsers
+from meshswarm.store.view import View
 
 
 @frozen
@@ -15,3 +16,5 @@ class Kept:
     loads: Loads = Factory(Loads)
     resting: IdleSlots = Factory(IdleSlots)
     volume_users: VolumeUsers = Factory(VolumeUsers)
+    quiet_view: View | None = None
+    """The view of the last pass, if that pass has decided nothing."""

@@ -135,6 +135,11 @@ class PassState:
         """Return the users of each volume."""
         return self._kept.volume_users
 
+    @property
+    def is_quiet(self) -> bool:
+        """Return whether neither the last pass on this view nor this one has decided anything."""
+        return self.before is self._kept.quiet_view and not self.commands
+
     def do(self, command: Simple) -> None:
         """Add this command to the pass. If the store refuses it, note the reason."""
         refusal = self._try(command)

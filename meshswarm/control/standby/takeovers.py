@@ -33,7 +33,7 @@ from meshswarm.store.topics.volume_sets import (
     NoteStopped,
     SwitchOwner,
 )
-from meshswarm.store.view import Key, View
+from meshswarm.store.view import View
 
 STALL_MS = 120_000
 """How long a planned takeover may keep tasks stopped, beyond their grace period."""
@@ -50,10 +50,10 @@ KERNEL_SLACK_MS = 500
 _UP = (NodeState.READY, NodeState.UNSTABLE)
 
 
-def sets_rest(state: PassState, dirty: frozenset[Key] | None) -> bool:
+def sets_rest(state: PassState) -> bool:
     """Return whether a pass can skip the sets: no row has changed, and none waits for a time."""
     view = state.view
-    if dirty is None or dirty or state.changed:
+    if not state.is_quiet:
         return False
     is_timed = any(row.takeover or row.failure for row in view.volume_sets.values())
     return not is_timed and all(node.state is not NodeState.DOWN for node in view.nodes.values())
