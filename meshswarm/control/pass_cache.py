@@ -1,6 +1,6 @@
 """Keep results of one pass for the next one."""
 
-from attrs import Factory, frozen
+from attrs import Factory, define
 
 from meshswarm.control.scheduling.loads import Loads
 from meshswarm.control.services.idle_slots import IdleSlots
@@ -8,7 +8,7 @@ from meshswarm.control.volumes.users import VolumeUsers
 from meshswarm.store.view import View
 
 
-@frozen
+@define
 class Kept:
     """Results that were computed from rows, and hold while these rows are unchanged. They alter no
     decision."""
