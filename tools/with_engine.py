@@ -31,6 +31,7 @@ PACKAGES = {
     "chromium": "chromium",
     "npm": "npm",
     "docker-registry": "docker-registry",
+    "keepalived": "keepalived",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }

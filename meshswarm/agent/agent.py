@@ -140,6 +140,9 @@ class Agent:
         """The work that `run` keeps going, by name."""
         self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
         """Functions that add their facts to each description of the node."""
+        self.before_shutdown: list[Work] = []
+        self.before_removal: list[Work] = []
+        """Work that must end before the host shuts down, and before a removed node stops."""
         self._add_fence(fence)
 
     def _add_fence(self, fence: Fence | None) -> None:

@@ -1,11 +1,12 @@
 """Define the HTTP entry: its settings, its certificates, and what a node reports about it."""
 
 from collections.abc import Mapping
+from ipaddress import ip_address, ip_interface
 
 from attrs import Factory, field, frozen
 from attrs.validators import and_, ge, le
 
-from meshswarm.ids import ServiceId, Version
+from meshswarm.ids import NodeId, ServiceId, Version
 from meshswarm.model.service import Constraint
 
 ENTRY = "meshswarm-entry"
@@ -20,6 +21,15 @@ SEALED_ACCOUNT, SEALED_CERTIFICATE = "entry/account", "entry/certificate/"
 
 STATUS, KEYS = "entry.status", "entry.keys"
 """The call for a node's `EntryStatus`; an agent's call for certificates with their keys."""
+
+
+def floating_address(text: str) -> str:
+    """Return the usual form of an IP address that a host can hold. Raises `ValueError`."""
+    address = ip_address(text)
+    is_local = address.is_loopback or address.is_link_local or address.is_unspecified
+    if "%" in text or is_local or address.is_multicast or address.is_reserved:
+        raise ValueError(f"{text!r:.80} is not an address at which clients can reach a host")
+    return str(address)
 
 
 @frozen(kw_only=True)
@@ -45,6 +55,43 @@ class EntrySettings:
     email: str = ""
     dns_command: str = ""
     """The path of a program on the managers that sets DNS records for wildcards."""
+    address: str = ""
+    """The floating address, which moves to another node when its holder is lost; empty for none."""
+    address_command: str = ""
+    """The path of a program on the managers that leads clients to a node, instead of keepalived."""
+
+    def __attrs_post_init__(self) -> None:
+        if self.address and self.address != floating_address(self.address):
+            raise ValueError(f"{self.address} must be written {floating_address(self.address)}")
+
+
+@frozen(kw_only=True)
+class AddressFacts:
+    """A node's report about the floating address."""
+
+    interfaces: tuple[str, ...] = ()
+    """The host's own addresses, each with the length of its network's prefix."""
+    obstacle: str = ""
+    """Why the node leaves the address to others; empty if it can serve."""
+    held: str = ""
+    """The address that keepalived has put on this host; empty if it has put none."""
+
+    def __attrs_post_init__(self) -> None:
+        for one in self.interfaces:  # other nodes compute with these values
+            ip_interface(one)
+
+
+@frozen(kw_only=True)
+class AddressMove:
+    """The last call of `EntrySettings.address_command`. It is stored before the call begins."""
+
+    target: NodeId
+    is_done: bool = False
+    holder: NodeId | None = None
+    """The target of the last call that succeeded."""
+    failures: int = 0
+    error: str = ""
+    next_try_ms: int = 0
 
 
 @frozen(kw_only=True)
@@ -70,6 +117,7 @@ class HttpEntry:
 
     settings: EntrySettings
     account: AcmeAccount | None = None
+    move: AddressMove | None = None
     version: Version = Version(0)
 
 

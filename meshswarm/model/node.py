@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.entry import AddressFacts
 from meshswarm.model.network import Wire
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
@@ -84,6 +85,8 @@ class NodeDescription:
     """While `low_disk` is set, the names and digests of the images that the node has."""
     volume_pool: PoolFacts | None = None
     """The node's storage for volumes with a standby; None for a node of an earlier release."""
+    floating: AddressFacts | None = None
+    """The node's part in the entry's floating address; None for a node of an earlier release."""
 
     @property
     def keeps_sets(self) -> bool:

@@ -10,6 +10,7 @@ from meshswarm.model.addresses import tunnel_address
 from meshswarm.model.network import Network
 from meshswarm.network.endpoints import Endpoint, Standing
 from meshswarm.network.routes import NodeRoute, Routes
+from meshswarm.store.view import Table
 
 
 @frozen(kw_only=True)
@@ -33,13 +34,21 @@ class Outlook:
     """The nodes from which nothing arrives here, although the managers may hear them."""
 
     @cached_property
+    def heard(self) -> Routes:
+        """Return the routes in which no task of a silent node counts as serving."""
+        unheard = [
+            ((Table.TASKS, one.task_id), evolve(one, standing=Standing.SILENT))
+            for one in (self.routes.tasks.values() if self.silent else ())
+            if one.node_id in self.silent and one.standing is Standing.SERVING
+        ]
+        return self.routes.changed(self.routes.index, unheard) if unheard else self.routes
+
+    @cached_property
     def endpoints(self) -> Mapping[ServiceId, Sequence[Endpoint]]:
         """Return the endpoints of each service, sorted by task id."""
         found: dict[ServiceId, list[Endpoint]] = {}
         for task_id in sorted(self.routes.tasks):
-            one = self.routes.tasks[task_id]
-            if one.node_id in self.silent and one.standing is Standing.SERVING:
-                one = evolve(one, standing=Standing.SILENT)
+            one = self.heard.tasks[task_id]
             found.setdefault(one.service_id, []).append(one)
         return found
 

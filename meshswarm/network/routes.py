@@ -13,8 +13,9 @@ from meshswarm.entry.labels import Labelled
 from meshswarm.entry.services import goes_to_zero, served_labels
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, digest_id
+from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
-from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import Endpoint, endpoint_of, open_ports
 from meshswarm.store.persistent_map import Map
@@ -39,6 +40,9 @@ class NodeRoute:
     is_down: bool = False
     is_away: bool = False
     """Whether the node announced a restart or a shutdown, and has not returned."""
+    is_drained: bool = False
+    interfaces: tuple[str, ...] = ()
+    """The host's own addresses, as in `AddressFacts`."""
 
 
 @frozen(kw_only=True)
@@ -71,9 +75,16 @@ class ServiceRoute:
 
 @frozen(kw_only=True)
 class AccountRoute:
-    """The data that the HTTP entry needs to answer the challenges of an authority."""
+    """The data that nodes need to answer an authority's challenges, and to keep the address."""
 
     thumbprint: str
+    """Empty if the cluster has no account yet."""
+    address: str = ""
+    """The floating address, if keepalived moves it."""
+    has_command: bool = False
+    """Whether the leader moves the address with a command."""
+    holder: NodeId | None = None
+    """The node to which that command has led the clients."""
 
 
 @frozen(kw_only=True)
@@ -138,8 +149,8 @@ def route_of(view: View, key: Key) -> Route | None:
         return _service_route(service)
     if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
         return _node_route(node)
-    if table is Table.HTTP_ENTRIES and (entry := view.http_entries.get(name)) and entry.account:
-        return AccountRoute(thumbprint=entry.account.thumbprint)
+    if table is Table.HTTP_ENTRIES and (entry := view.http_entries.get(name)):
+        return _entry_route(entry)
     if table is Table.CERTIFICATES and (row := view.certificates.get(name)) and row.issued:
         return CertificateRoute(digest=digest_id("chain", row.issued.chain))
     return view.networks.get(name) if table is Table.NETWORKS else None
@@ -153,7 +164,20 @@ def _node_route(node: Node) -> NodeRoute:
         wire=evolve(node.description.wire, problems=()),
         is_down=node.state is NodeState.DOWN,
         is_away=node.restart_ms > 0 or node.is_shutting_down,
+        is_drained=node.availability is Availability.DRAIN,
+        interfaces=facts.interfaces if (facts := node.description.floating) else (),
     )
+
+
+def _entry_route(entry: HttpEntry) -> AccountRoute | None:
+    has_command = bool(entry.settings.address_command)
+    route = AccountRoute(
+        thumbprint=entry.account.thumbprint if entry.account else "",
+        address="" if has_command else entry.settings.address,
+        has_command=has_command,
+        holder=entry.move.holder if entry.move else None,
+    )
+    return route if route.thumbprint or route.address or has_command else None
 
 
 def _service_route(service: Service) -> ServiceRoute | None:

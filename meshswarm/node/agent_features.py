@@ -8,6 +8,7 @@ from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
+from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import serve_paths
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
@@ -129,3 +130,15 @@ def _add_entry(agent: Agent) -> None:
         agent.traffic.followers.append(feed.follow)
         serve_call(agent.endpoint, ANSWERING, agent.traffic.tell_answering)
         agent.parts["entry"] = feed.run
+        keeper = AddressKeeper(
+            agent.identity,
+            agent.data_dir,
+            agent.runtimes.values(),
+            agent.session.describe_again,
+            agent.traffic.suspects_loss.set,
+        )
+        agent.traffic.followers.insert(0, keeper.follow)
+        agent.describers.append(keeper.described)
+        agent.before_shutdown.append(keeper.hand_over)
+        agent.before_removal.append(keeper.leave)
+        agent.parts["address"] = keeper.run

@@ -6,6 +6,7 @@ from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
 from meshswarm.features.backup.leader import BackupSource
+from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.pools.leader.keeper import PoolKeeper
@@ -36,6 +37,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     sources = sources_of(manager, endpoint, agent.reach)
     return {
         "certificates": CertificateKeeper(manager, endpoint).run,
+        "address": AddressMover(manager).run,
         "transfers": TransferReminders(manager.driver, agent.reach).run,
         "backups": BackupRunner(manager, agent.reach).run,
         "alerts": Notifier(manager, manager.identity.cluster_name).run,

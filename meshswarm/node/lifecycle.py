@@ -256,6 +256,8 @@ async def _prepare_stop(
     its tasks instead. Then transfer leadership.
     """
     if roles.is_removed:
+        for work in agent.before_removal:
+            await work()
         systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (STOP_TASKS_S + HAND_OVER_S + SPARE_S))}")
         await agent.stop_tasks(STOP_TASKS_S)
     elif await empty_if_shutdown(settings, agent, manager, roles):

@@ -74,6 +74,8 @@ async def empty_if_shutdown(
         return False
     if not (roles.is_shutdown or await asyncio.to_thread(host_shuts_down)):
         return False
+    for work in agent.before_shutdown:
+        await work()
     systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
     if manager is not None:
         await manager.leave_leadership(HAND_OVER_S)

@@ -245,6 +245,7 @@ REGISTRY: Mapping[type, Row] = {
         lambda c, _: f"{c.name} {'did not get' if c.error else 'got'} notification {c.id}",
     ),
     entry_commands.PutAcmeAccount: Row(entry.put_account, "store the key of the ACME account"),
+    entry_commands.PutAddressMove: Row(entry.put_address_move, "move the floating address"),
     entry_commands.PutCertificate: Row(
         entry.put_certificate, lambda c, _: f"put certificate {c.certificate.name}"
     ),

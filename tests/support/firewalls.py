@@ -52,6 +52,8 @@ def close_with_ufw(rig: Rig, host: str) -> None:
     else:
         allow = r"ufw allow from (\S+) to any port (\S+) proto (\w+)"
         rules = re.sub(allow, r"iptables -w -A INPUT -s \1 -p \3 --dport \2 -j ACCEPT", lines)
+        portless = r"ufw allow from (\S+) to any proto vrrp"
+        rules = re.sub(portless, r"iptables -w -A INPUT -s \1 -p 112 -j ACCEPT", rules)
         rig.run(host, "sh", "-ec", _LIKE_UFW.format(rules))
 
 

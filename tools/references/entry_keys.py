@@ -11,11 +11,24 @@ SECTIONS = (
         {
             "enabled": "Whether the cluster runs the entry",
             "addresses": "Addresses of the nodes on which Traefik serves",
+            "floating": "The floating address; an empty list if none is set",
             "nodes": "How each node answers",
             "routes": "The routers of all services",
             "certificates": "Certificates that exist or are wanted",
             "problems": "Labels that do not work: `service`, `message`",
             "settings": "The options of `entry enable`; `null` before its first use",
+        },
+    ),
+    (
+        "Floating address",
+        "`floating` of `entry ls`",
+        keys_of(overview.floating_row),
+        {
+            "address": "The address; `null` if only a command is set",
+            "moved_by": "`keepalived`, or the path of the command",
+            "holders": "Names of the nodes that hold it; more than one is a fault",
+            "spares": "Names of the nodes that can take it over",
+            "message": "Why the command fails, and why nodes leave the address to others",
         },
     ),
     (

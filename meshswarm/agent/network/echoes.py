@@ -31,12 +31,15 @@ class Echoes:
     def __init__(self) -> None:
         self._misses: Counter[NodeId] = Counter()
 
-    def silent(self, outlook: Outlook) -> frozenset[NodeId]:
-        """Ping the other nodes, and return those that are silent. Blocks; raises `OSError`."""
+    def silent(self, outlook: Outlook, weight: int = 1) -> frozenset[NodeId]:
+        """Ping the other nodes, and return those that are silent. Blocks; raises `OSError`.
+
+        A missing answer counts as `weight` misses.
+        """
         pool = outlook.me.wire.pool
         nodes = {node_address(pool, peer.number): peer.id for peer in outlook.peers.values()}
         missing = [nodes[address] for address in _unanswered(nodes)]
-        self._misses = Counter({node_id: self._misses[node_id] + 1 for node_id in missing})
+        self._misses = Counter({node_id: self._misses[node_id] + weight for node_id in missing})
         return frozenset(node_id for node_id in missing if self._misses[node_id] >= MISSES)
 
 

@@ -15,7 +15,7 @@ from attrs import evolve
 
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
-from meshswarm.agent.network.echoes import Echoes, about_silence
+from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence
 from meshswarm.agent.network.host_network import HostNetwork
 from meshswarm.agent.network.route_stream import RouteStream
 from meshswarm.agent.network.settings import NetworkSettings
@@ -77,6 +77,8 @@ class Traffic:
         self._unseen: set[TaskId] = set()
         """Containers from before the agent's start, on which the engine has not reported yet."""
         self._silent: frozenset[NodeId] = frozenset()
+        self.suspects_loss = asyncio.Event()
+        """Set on a sign that a host is lost. Then one unanswered ping makes a node silent."""
         self._outlook: Outlook | None = None
         """The outlook that the last pass has put in force."""
         self._begun = self._ended = 0
@@ -282,18 +284,22 @@ class Traffic:
             passed = self._has_passed
             if (outlook := self._outlook) is not None:
                 for follower in self.followers:
-                    await follower(outlook.routes)
+                    await follower(outlook.heard)
                 self.stream.report(outlook.routes)
             await passed.wait()
 
     async def _ping(self) -> None:
         echoes, thread = Echoes(), Calls("network-ping", 1)
         while True:
-            await asyncio.sleep(LOOK_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S):
+                    await self.suspects_loss.wait()
+            weight = MISSES if self.suspects_loss.is_set() else 1
+            self.suspects_loss.clear()
             silent: frozenset[NodeId] = frozenset()
             if self._outlook is not None and self._host.is_connected:
                 try:
-                    silent = await thread.run(echoes.silent, self._outlook)
+                    silent = await thread.run(echoes.silent, self._outlook, weight)
                 except OSError as error:  # the pass reports a missing device
                     log.debug("cannot ping the other nodes: %s", error)
             if silent != self._silent:

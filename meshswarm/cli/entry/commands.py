@@ -9,7 +9,7 @@ from meshswarm.actions.checks.routes import NOT_ENABLED, statuses_of
 from meshswarm.actions.services.change import change
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.entry import overview
-from meshswarm.cli.entry.enabling import put_entry, removal
+from meshswarm.cli.entry.enabling import put_address, put_entry, removal
 from meshswarm.cli.entry.option_values import changes_of
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
 from meshswarm.cli.terminal.messages import say
@@ -90,6 +90,27 @@ Labels = Annotated[
     Texts, _many("--label", "KEY=VALUE", "A Traefik label with a middleware for all stacks.")
 ]
 Arguments = Annotated[Texts, _many("--argument", "FLAG", "Start Traefik with this flag too.")]
+Address = Annotated[
+    Text,
+    _option(
+        "--address",
+        "IP",
+        "A free address in the hosts' network. One node answers there for the entry and all "
+        "published ports, and another one takes over when that node is lost.",
+    ),
+]
+AddressCommand = Annotated[
+    Text,
+    _option(
+        "--address-command",
+        "PROGRAM",
+        "A program on all managers that points a cloud's address or a DNS record at a node.",
+    ),
+]
+AddressOnly = Annotated[
+    bool,
+    typer.Option("--address-only", help="Change only the floating address, and not Traefik."),
+]
 
 
 @app.command("enable")
@@ -108,6 +129,9 @@ def enable(
     networks: Networks = None,
     labels: Labels = None,
     arguments: Arguments = None,
+    address: Address = None,
+    address_command: AddressCommand = None,
+    address_only: AddressOnly = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -134,16 +158,23 @@ def enable(
         networks=networks,
         labels=labels,
         arguments=arguments,
+        address=address,
+        address_command=address_command,
     )
     options = options_of(ctx, output)
-    ask(options, lambda client: put_entry(client, options, changes, detach, timeout))
+    if not address_only:
+        ask(options, lambda client: put_entry(client, options, changes, detach, timeout))
+    elif changes and changes.keys() <= {"address", "address_command"}:
+        ask(options, lambda client: put_address(client, options, changes))
+    else:
+        raise typer.BadParameter("--address-only takes only --address and --address-command")
 
 
 @app.command("ls")
 def ls(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List the addresses for DNS, the routes and the certificates.
+    """List the addresses for DNS, the floating address, the routes and the certificates.
 
     Each row says what does not work. `-o yaml` also prints the settings, and `-o name` prints only
     the addresses at which Traefik runs. A filter applies to the tables that have its key.
@@ -204,12 +235,22 @@ def renew(
 
 @app.command("disable")
 def disable(
-    ctx: typer.Context, detach: Detach = False, timeout: Timeout = WAIT_S, output: Output = None
+    ctx: typer.Context,
+    address_only: AddressOnly = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
 ) -> None:
-    """Stop the entry. Its settings and certificates are kept.
+    """Stop the entry. Its settings, certificates and floating address are kept.
+
+    With `--address-only`, remove the floating address instead.
 
     Example: `meshswarm entry disable`
     """
+    if address_only:
+        options, cleared = options_of(ctx, output), {"address": "", "address_command": ""}
+        ask(options, lambda client: put_address(client, options, cleared))
+        return
     wait_s = None if detach else timeout
     act(
         options_of(ctx, output),

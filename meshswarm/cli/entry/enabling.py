@@ -7,6 +7,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.checks.floating_address import address_warnings, check_address
 from meshswarm.actions.checks.routes import left_outside, problems_after
 from meshswarm.actions.registries.deploying import resolved_service
 from meshswarm.actions.registries.pins import pinned, present_digest
@@ -42,6 +43,7 @@ async def put_entry(
     settings = evolve(_present_settings(view), **changes)
     _check(view, settings)
     _check_for_outage(view, settings)
+    _check_address(view, settings)
     resolve = Resolve.ALWAYS if "image" in changes else Resolve.CHANGED
     spec = await resolved_service(client, service_of(settings), resolve, options.on_notice)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
@@ -69,6 +71,20 @@ async def put_entry(
         f"{who} answers on ports {settings.http_port} and {settings.https_port}; "
         "`meshswarm entry ls` shows the addresses for DNS"
     )
+
+
+async def put_address(client: Client, options: Options, changes: Mapping[str, Any]) -> None:
+    """Store the changed settings of the floating address, and leave Traefik as it is."""
+    view = await client.read(*TABLES)
+    settings = evolve(_present_settings(view), **changes)
+    _check_address(view, settings)
+    show(options, effects((await client.propose(ConfigureEntry(settings=settings))).effects))
+
+
+def _check_address(view: View, settings: EntrySettings) -> None:
+    check_address(view, _present_settings(view), settings)
+    for warning in address_warnings(view, settings):
+        say(f"warning: {warning}")
 
 
 async def _restore(client: Client, former: EntrySettings, failed: EntrySettings) -> None:

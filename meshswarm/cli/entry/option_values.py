@@ -10,7 +10,7 @@ import typer
 
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.model.entry import ENTRY, EntrySettings, floating_address
 
 AUTHORITIES = {
     "letsencrypt": "https://acme-v02.api.letsencrypt.org/directory",
@@ -77,11 +77,15 @@ def _program(text: str) -> str:
     return str(Path(text).absolute()) if "/" in text else text
 
 
+_command = _like(r"/[^\s\0]+", "an absolute path without arguments")
+
 _READERS: Mapping[str, tuple[str, Callable[[Any], Any]]] = {
     "authority": ("--authority", _authority),
     "authority_ca": ("--authority-ca", _roots),
     "email": ("--email", _like(r"[^\s@,]+@[^\s@,]+", "an email address")),
-    "dns_command": ("--dns-command", _like(r"/\S+", "an absolute path without arguments")),
+    "dns_command": ("--dns-command", _command),
+    "address": ("--address", floating_address),
+    "address_command": ("--address-command", _command),
     "image": ("--image", _like(r"\S+", "the name of an image")),
     "program": ("--program", _program),
     "constraints": ("--constraint", parse_text.constraint),

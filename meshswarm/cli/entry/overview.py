@@ -13,8 +13,10 @@ from meshswarm.cli.terminal.rows import instant
 from meshswarm.entry.labels import Router, site_of
 from meshswarm.entry.routing import Routed, route, sources_of
 from meshswarm.features.entry.decide import orders
+from meshswarm.features.entry.decide.address import can_hold, nodes_for, obstacle_of
+from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
-from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus
+from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus, HttpEntry
 from meshswarm.model.network import Protocol
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
@@ -35,6 +37,13 @@ Statuses = Mapping[NodeId, EntryStatus]
 _MESSAGE = Column("MESSAGE", "message", is_note=True)
 
 _COLUMNS = {
+    "floating": (
+        Column("FLOATING ADDRESS", "address", is_kept=True),
+        Column("MOVED BY", "moved_by"),
+        Column("HOLDER", "holders", is_kept=True),
+        Column("SPARE", "spares"),
+        _MESSAGE,
+    ),
     "nodes": (
         Column("NODE", "node", is_kept=True),
         Column("ADDRESS", "address", is_kept=True),
@@ -69,10 +78,12 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
     settings = entry.settings if entry else EntrySettings()
     parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
     nodes = [node_row(node, statuses, settings) for node in view.sorted_nodes() if is_enabled]
+    is_floating = settings.address or settings.address_command
     wanted = orders.wanted_names(parts if is_enabled else (), settings)
     return {
         "enabled": is_enabled,
         "addresses": sorted({str(row["address"]) for row in nodes if row["state"] == "serving"}),
+        "floating": [floating_row(view, entry)] if entry and is_floating else [],
         "nodes": nodes,
         "routes": [route_row(view, part, router) for part in parts for router in part.routers],
         "certificates": [
@@ -123,6 +134,31 @@ def node_row(node: Node, statuses: Statuses, settings: EntrySettings) -> Row:
         state, message = "waiting", f"no task of the entry runs: meshswarm why {ENTRY}"
     address = node.description.wire.address
     return {"node": node.name, "address": address, "state": state, "message": message}
+
+
+def floating_row(view: View, entry: HttpEntry) -> Row:
+    """Return who holds the floating address, who could take it over, and what does not work."""
+    settings, move = entry.settings, entry.move
+    nodes = nodes_for(view, settings)
+    if settings.address_command:
+        holders = [one.name for one in nodes if move and one.id == move.holder]
+    else:
+        reports = ((one.name, one.description.floating) for one in nodes if carries_traffic(one))
+        holders = [name for name, facts in reports if facts and facts.held == settings.address]
+    said = [f"{one.name}: {why}" for one in nodes if (why := obstacle_of(one))]
+    if move is not None and move.error:
+        said.insert(0, f"{count(move.failures, 'call')} failed: {move.error}")
+    elif len(holders) > 1:
+        said.insert(0, "the holders do not hear each other: let VRRP (IP protocol 112) through")
+    elif not holders:
+        said.insert(0, "no node holds it yet" if nodes else "no node is in its network")
+    return {
+        "address": settings.address or None,
+        "moved_by": settings.address_command or "keepalived",
+        "holders": holders,
+        "spares": [one.name for one in nodes if can_hold(one) and one.name not in holders],
+        "message": "; ".join(said),
+    }
 
 
 def route_row(view: View, part: Routed, router: Router) -> Row:

@@ -8,6 +8,7 @@ from meshswarm.store.topics.entry import (
     ConfigureEntry,
     ForgetCertificate,
     PutAcmeAccount,
+    PutAddressMove,
     PutCertificate,
     RenewCertificate,
 )
@@ -27,11 +28,26 @@ def configure_entry(transaction: Transaction, command: ConfigureEntry) -> Effect
     if present is not None and present.settings == command.settings:
         return (("settings", "unchanged"),)
     row = HttpEntry(settings=command.settings, account=present.account if present else None)
+    if present is not None and _address_of(present) == _address_of(row):
+        row = evolve(row, move=present.move)
     transaction.put_row(Table.HTTP_ENTRIES, ENTRY, row)
     for name, certificate in sorted(view.certificates.items()):
         if certificate.failures:
             transaction.put_row(Table.CERTIFICATES, name, evolve(certificate, next_try_ms=0))
     return (("settings", "updated"),)
+
+
+def _address_of(row: HttpEntry) -> tuple[str, str]:
+    return row.settings.address, row.settings.address_command
+
+
+def put_address_move(transaction: Transaction, command: PutAddressMove) -> Effects:
+    """Record a call of the address command, unless the row has changed since the leader read it."""
+    row = transaction.view.http_entries.get(ENTRY)
+    if row is None or row.version != command.version:
+        raise Conflict(f"the entry is not at version {command.version}")
+    transaction.put_row(Table.HTTP_ENTRIES, ENTRY, evolve(row, move=command.move))
+    return ()
 
 
 def renew_certificate(transaction: Transaction, command: RenewCertificate) -> Effects:

@@ -4,6 +4,7 @@ from typing import get_args
 
 from meshswarm.model import volume_set as sets
 from meshswarm.model.alert import AlertKind
+from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
 from meshswarm.model.node import Node, NodeDescription
 from meshswarm.model.rollout import Rollout, UpdatePolicy
@@ -19,6 +20,7 @@ from meshswarm.model.task import DesiredState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.entry import PutAddressMove
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.owners import RecordOwners
@@ -42,6 +44,14 @@ NEWS |= News(
     }
 )
 NEWS |= News(classes=frozenset({BindPaths}))
+NEWS |= News(
+    classes=frozenset({AddressFacts, AddressMove, PutAddressMove}),
+    attributes={
+        EntrySettings: frozenset({"address", "address_command"}),
+        HttpEntry: frozenset({"move"}),
+        NodeDescription: frozenset({"floating"}),
+    },
+)
 NEWS |= News(members={AlertKind: frozenset({"CERTIFICATE"})})
 NEWS |= News(
     classes=frozenset({AnnounceShutdown}), attributes={Node: frozenset({"is_shutting_down"})}

@@ -2,7 +2,8 @@
 
 from attrs import frozen
 
-from meshswarm.model.entry import AcmeAccount, Certificate, EntrySettings
+from meshswarm.ids import Version
+from meshswarm.model.entry import AcmeAccount, AddressMove, Certificate, EntrySettings
 
 
 @frozen(kw_only=True)
@@ -40,6 +41,19 @@ class ForgetCertificate:
     name: str
 
 
+@frozen(kw_only=True)
+class PutAddressMove:
+    """Record a call of the address command, if the entry's row is still at `version`."""
+
+    move: AddressMove
+    version: Version
+
+
 EntryCommand = (
-    ConfigureEntry | RenewCertificate | PutAcmeAccount | PutCertificate | ForgetCertificate
+    ConfigureEntry
+    | RenewCertificate
+    | PutAcmeAccount
+    | PutCertificate
+    | ForgetCertificate
+    | PutAddressMove
 )

@@ -24,7 +24,7 @@ MAX_LOG_BYTES = 1024 * 1024
 class Directory:
     """The files of the netserver that belongs to an agent's data directory.
 
-    The watchdog has the same files under another `name`.
+    The watchdog and keepalived have the same files under other names.
     """
 
     def __init__(self, data_dir: Path, name: str = "netserver") -> None:

@@ -76,7 +76,7 @@ class EntryFeed:
         async with asyncio.TaskGroup() as group:
             for task_id, publisher in self._publishers.items():
                 entry, url = routes.tasks[task_id], urls.get(task_id, "")
-                acme = url if ENTRY in routes.http_entries else ""
+                acme = url if _thumbprint(routes) else ""
                 work = publisher.publish(routes, entry, certificates, acme, url)
                 group.create_task(work, name="entry")
 
@@ -125,9 +125,8 @@ class EntryFeed:
 
         The result is empty unless the cluster has an ACME account or a service that scales to zero.
         """
-        account = routes.http_entries.get(ENTRY)
-        if account is not None:
-            self._challenges.thumbprint = account.thumbprint
+        if thumbprint := _thumbprint(routes):
+            self._challenges.thumbprint = thumbprint
         elif not tasks or not any(one.goes_to_zero for one in routes.services.values()):
             return {}
         try:
@@ -178,3 +177,8 @@ class EntryFeed:
         absent = EntryStatus(obstacle="Traefik does not run yet")
         best = min(statuses, key=lambda one: one.obstacle, default=absent)
         return Reply(None, (codec.encode(evolve(best, obstacle=best.obstacle or self._obstacle)),))
+
+
+def _thumbprint(routes: Routes) -> str:
+    route = routes.http_entries.get(ENTRY)
+    return route.thumbprint if route else ""

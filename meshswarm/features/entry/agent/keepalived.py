@@ -1,0 +1,146 @@
+"""Run keepalived so that it outlives the node's process. All calls block."""
+
+import logging
+import os
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from meshswarm.agent.network import programs
+from meshswarm.agent.network.netserver.directory import Directory
+from meshswarm.agent.network.netserver_client import SCOPED
+from meshswarm.agent.runtimes import procfs
+from meshswarm.formats.durable_file import replace_file
+
+log = logging.getLogger(__name__)
+
+TRUST_S, TRUST_STEP_S = 30, 10
+"""How long keepalived believes that the node serves, and how often the agent renews that. So the
+address stays through a restart of the node, but leaves a host whose routes nobody keeps current."""
+
+STOP_S = 3.0
+"""How long keepalived may take to release the address and end."""
+
+RETRY_S = 5.0
+"""The least time between two starts."""
+
+_APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+
+_CHECK = 'read end <"$FOLDER/serves" && read now rest </proc/uptime && test "${now%.*}" -lt "$end"'
+
+_GUARD = 'trap : TERM; "$@"; "$IP" address del "$ADDRESS" dev "$DEVICE" 2>/dev/null'
+"""Runs keepalived, and then removes the address, which a killed keepalived would leave behind."""
+
+
+class Keepalived:
+    """The keepalived of an agent's data directory. A later agent finds and adopts the process."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._directory = Directory(data_dir, "keepalived")
+        self.folder = self._directory.path
+        self._file = self.folder / "keepalived.conf"
+        self._place = self.folder / "place"
+        """Has the address and the device for which keepalived was started last."""
+        self._retry_at_s, self._failure = 0.0, ""
+        self._end_s: int | None = None
+
+    def keep(self, address: str, device: str, text: str) -> None:
+        """Let keepalived run with this configuration.
+
+        :raises OSError: if it cannot start, and after an early end until a start has lasted.
+        """
+        noted, place = self._directory.noted(), f"{address}@{device}"
+        is_early = time.monotonic() < self._retry_at_s
+        if noted is not None and noted[1] == place and noted[0].is_alive:
+            self._failure = self._failure if is_early else ""
+            self._directory.trim_log()
+            if self._file.read_text() != text and (process := self._process(noted[0])):
+                replace_file(self._file, text.encode())
+                procfs.send(process, signal.SIGHUP)
+        elif noted is not None and noted[1] == place and is_early:
+            self.stop()
+            said = f"keepalived has ended ({self._directory.last_words()})"
+            self._failure = self._failure or f"{said}: see {self._directory.log}"
+        else:
+            self.stop()
+            self._start(address, device, text)
+        if self._failure:
+            raise OSError(self._failure)
+
+    def _start(self, address: str, device: str, text: str) -> None:
+        program, place = programs.find("keepalived"), f"{address}@{device}"
+        if program is None:
+            raise OSError("keepalived is not installed: `apt install keepalived`")
+        self._retry_at_s = time.monotonic() + RETRY_S
+        self.vouch(serves=False)
+        replace_file(self._file, text.encode())
+        replace_file(self._place, place.encode())
+        self._directory.note(self._spawn(program, address, device), place)
+
+    def vouch(self, *, serves: bool) -> None:
+        """Tell keepalived whether this node can serve. Raises `OSError`."""
+        step = int(time.clock_gettime(time.CLOCK_BOOTTIME)) // TRUST_STEP_S + 1
+        end_s = step * TRUST_STEP_S + TRUST_S if serves else 0
+        if end_s != self._end_s:
+            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            (aside := self.folder / "serves.new").write_text(f"{end_s}\n")
+            aside.replace(self.folder / "serves")
+            self._end_s = end_s
+
+    def stop(self) -> None:
+        """End keepalived, and remove its address from the host. Raises `OSError`.
+
+        A keepalived that holds the address tells its peers to take over at once.
+        """
+        if not self._place.exists():
+            return
+        if noted := self._directory.noted():
+            guard = noted[0]
+            if (process := self._process(guard)) and procfs.send(process, signal.SIGTERM):
+                procfs.await_end([process, guard], STOP_S)
+            procfs.await_end(procfs.kill_session(guard), STOP_S)
+            with suppress(ChildProcessError):  # an earlier agent has started it
+                os.waitpid(guard.pid, os.WNOHANG)
+        address, _, device = self._place.read_text().partition("@")
+        programs.run("ip", "address", "del", address, "dev", device, fine=(0, 1, 2))  # or is gone
+        for file in (*self.folder.glob("*.pid"), self._place):
+            file.unlink()
+
+    def _process(self, guard: procfs.Mark) -> procfs.Mark | None:
+        """Return keepalived's main process; None if it has ended, or has not named itself yet."""
+        with suppress(FileNotFoundError, ValueError, ProcessLookupError):
+            pid = int((self.folder / "main.pid").read_text())
+            return procfs.mark_of(pid) if os.getsid(pid) == guard.pid else None
+        return None
+
+    def _spawn(self, program: str, address: str, device: str) -> int:
+        command = [*_scope(), "/bin/sh", "-c", _GUARD, "guard", program, "--vrrp", "--dont-fork"]
+        command += ["--log-console", "--no-syslog", f"--use-file={self._file}"]
+        command += [f"--pid={self.folder}/main.pid", f"--vrrp_pid={self.folder}/vrrp.pid"]
+        variables = {"CHECK": _CHECK, "FOLDER": str(self.folder), "IP": programs.find("ip") or "ip"}
+        return os.posix_spawnp(
+            command[0],
+            command,
+            variables | {"ADDRESS": address, "DEVICE": device, "PATH": os.defpath},
+            file_actions=[
+                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+                (os.POSIX_SPAWN_OPEN, 1, self._directory.log, _APPEND, 0o600),
+                (os.POSIX_SPAWN_DUP2, 1, 2),
+            ],
+            setsid=True,
+            setsigdef=(signal.SIGHUP, signal.SIGPIPE),
+        )
+
+
+def _scope() -> tuple[str, ...]:
+    """Return the words that give a command a scope of its own, if systemd runs the node."""
+    if "NOTIFY_SOCKET" not in os.environ:
+        return ()
+    words = (*SCOPED, "--description=floating address of a meshswarm node")
+    try:
+        programs.run(*words, "true")
+    except OSError as error:
+        log.warning("keepalived starts without a scope of its own: %s", error)
+        return ()
+    return words

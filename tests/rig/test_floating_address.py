@@ -1,0 +1,143 @@
+"""The floating address on three hosts, with real keepalived and the manual's firewall lines."""
+
+import json
+import logging
+import os
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tests.rig.test_hosts import NAMES, PATIENT, PORT, Visitors, states, web
+from tests.support.dev import Dev, eventually
+from tests.support.firewalls import close_with_nftables, close_with_ufw
+from tests.support.http_entry import get
+from tools.rig.fleet import Fleet, fleet
+from tools.rig.rig import SUBNET
+
+pytestmark = [
+    pytest.mark.engines,
+    pytest.mark.skipif(
+        not shutil.which("keepalived") and "CI" not in os.environ, reason="needs keepalived"
+    ),
+]
+
+log = logging.getLogger(__name__)
+
+ADDRESS = f"{SUBNET}.100"
+
+
+@pytest.fixture
+def hosts() -> Iterator[Fleet]:
+    with fleet(*NAMES, environment=PATIENT | {"no_proxy": "*"}) as made:
+        close_with_ufw(made.rig, "a")
+        close_with_ufw(made.rig, "b")
+        close_with_nftables(made.rig, "c")
+        eventually(lambda: states(Dev(made.folder)) == dict.fromkeys(NAMES, "ready"))
+        yield made
+
+
+def holders(hosts: Fleet) -> list[str]:
+    """Return the hosts whose kernels have the address."""
+    return [one for one in NAMES if f" {ADDRESS}/" in hosts.rig.run(one, "ip", "address")]
+
+
+def listed(dev: Dev) -> dict:
+    return json.loads(dev.run("entry", "ls", "-o", "json"))["floating"][0]
+
+
+def settled(hosts: Fleet, dev: Dev, spares: int = 2) -> str:
+    """Wait until the kernels and `entry ls` name one holder, and return it."""
+    found: list[str] = []
+
+    def agree() -> bool:
+        row = listed(dev)
+        found[:] = holders(hosts)
+        return len(found) == 1 and (found, spares) == (row["holders"], len(row["spares"]))
+
+    eventually(agree)
+    return found[0]
+
+
+def keepalived_of(hosts: Fleet, host: str) -> list[int]:
+    """Return the ids of keepalived's two processes."""
+    files = sorted((hosts.folder / f"{host}.data/agent/keepalived").glob("*.pid"))
+    return [int(one.read_text()) for one in files]
+
+
+def answers() -> bool:
+    return get((ADDRESS, PORT), ADDRESS, timeout_s=0.2).status == 200
+
+
+def cut_power(hosts: Fleet, host: str) -> None:
+    """Crash the host. The rig's kernel lives on, so it must forget the address here."""
+    hosts.rig.unplug(host)
+    hosts.crash(host)
+    hosts.rig.run(host, "ip", "address", "flush", "dev", "eth0", "to", ADDRESS)
+
+
+def await_pages(visitors: Visitors, more: int) -> None:
+    seen = len(visitors.pages)
+    eventually(lambda: len(visitors.pages) > seen + more)
+
+
+def restart_node(hosts: Fleet, dev: Dev, holder: str) -> None:
+    processes = keepalived_of(hosts, holder)
+    with Visitors([ADDRESS], tries=1, pause_s=0.02).visiting() as visitors:
+        assert 0 == hosts.stop_node(holder)
+        await_pages(visitors, 60)
+        hosts.start_node(holder)
+        eventually(lambda: states(dev)[holder] == "ready")
+        await_pages(visitors, 100)
+    assert ([], holder) == (visitors.failed, settled(hosts, dev))
+    assert processes == keepalived_of(hosts, holder)
+
+
+def drain(hosts: Fleet, dev: Dev, holder: str) -> None:
+    with Visitors([ADDRESS], tries=1, pause_s=0.02).visiting() as visitors:
+        dev.run("node", "drain", holder)
+        eventually(lambda: holder not in holders(hosts))
+        await_pages(visitors, 60)
+    log.info("drain: answers=%d failed=%s", len(visitors.pages), visitors.failed)
+    # The one connection that is open while the address moves may break.
+    assert len(visitors.failed) <= 1
+    assert "Refused" not in str(visitors.failed)
+    successor = settled(hosts, dev, spares=1)
+    dev.run("node", "activate", holder)
+    assert successor == settled(hosts, dev)
+
+
+def kill_keepalived(hosts: Fleet, dev: Dev, holder: str) -> None:
+    """Kill the agent first, which would clear up and start keepalived again."""
+    hosts.kill_node(holder)
+    for pid in reversed(keepalived_of(hosts, holder)):
+        os.kill(pid, signal.SIGKILL)
+    eventually(lambda: len(now := holders(hosts)) == 1 and now != [holder])
+    hosts.start_node(holder)
+    eventually(lambda: states(dev)[holder] == "ready")
+
+
+def test_the_address_survives_a_restart_a_drain_a_kill_and_power_cuts(hosts: Fleet) -> None:
+    dev = Dev(hosts.folder)
+    dev.deploy(web(3, more=f'    ports: ["{PORT}:80"]\n'))
+    dev.run("entry", "enable", "--address", ADDRESS, "--address-only")
+    eventually(answers)
+    for step in (restart_node, drain, kill_keepalived):
+        step(hosts, dev, settled(hosts, dev))
+    settled(hosts, dev)
+
+    for left in (2, 1):  # the second cut leaves no majority
+        (holder,) = holders(hosts)
+        began_s = time.monotonic()
+        cut_power(hosts, holder)
+        eventually(answers)
+        log.info("power cut with %d left: answers after %.1f s", left, time.monotonic() - began_s)
+        eventually(lambda: len(holders(hosts)) == 1)
+
+    # No manager has a majority, so only the node's saved duty can bring the address back.
+    cut_power(hosts, *holders(hosts))
+    hosts.rig.plug(holder)
+    hosts.boot(holder)
+    eventually(lambda: holders(hosts) == [holder])
