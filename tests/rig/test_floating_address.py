@@ -7,14 +7,17 @@ import shutil
 import signal
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from meshswarm.features.entry.decide.traefik import PING
+from tests.rig import test_entry
 from tests.rig.test_hosts import NAMES, PATIENT, PORT, Visitors, states, web
 from tests.support.dev import Dev, eventually
 from tests.support.firewalls import close_with_nftables, close_with_ufw
 from tests.support.http_entry import get
-from tools.rig.fleet import Fleet, fleet
+from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.rig.rig import SUBNET
 
 pytestmark = [
@@ -37,6 +40,9 @@ def hosts() -> Iterator[Fleet]:
         close_with_nftables(made.rig, "c")
         eventually(lambda: states(Dev(made.folder)) == dict.fromkeys(NAMES, "ready"))
         yield made
+
+
+hosts_with_traefik = test_entry.hosts
 
 
 def holders(hosts: Fleet) -> list[str]:
@@ -141,3 +147,40 @@ def test_the_address_survives_a_restart_a_drain_a_kill_and_power_cuts(hosts: Fle
     hosts.rig.plug(holder)
     hosts.boot(holder)
     eventually(lambda: holders(hosts) == [holder])
+
+
+@pytest.mark.long
+@pytest.mark.traefik
+def test_a_node_that_cannot_serve_or_goes_hands_the_entry_over(hosts_with_traefik: Fleet) -> None:
+    hosts, dev = hosts_with_traefik, Dev(hosts_with_traefik.folder)
+    for number, name in enumerate((*NAMES, CLIENTS), 1):
+        hosts.rig.run(name, "ip", "address", "add", f"fd99::{number}/64", "dev", "eth0", "nodad")
+    eventually(lambda: states(dev) == dict.fromkeys(NAMES, "ready"))
+    where = (f"--image={test_entry.TRAEFIK}", "--constraint=node.hostname!=c")
+    dev.run("entry", "enable", *where, "--authority=none", f"--address={ADDRESS}")
+    first = settled(hosts, dev)
+    assert 200 == get((ADDRESS, 80), ADDRESS, PING).status
+
+    hosts.engines[first].stop()
+    eventually(lambda: f"{first}: its engine does not answer" in listed(dev)["message"])
+    eventually(lambda: first not in holders(hosts))
+    hosts.engines[first].start()
+    second = settled(hosts, dev)
+
+    node = int((hosts.folder / f"{second}.data/lock").read_text())
+    os.kill(node, signal.SIGPWR)
+    assert 0 == hosts.stop_node(second)
+    assert [] != holders(hosts) != [second]
+    hosts.start_node(second)
+    third = settled(hosts, dev)
+
+    processes = keepalived_of(hosts, third)
+    dev.run("node", "rm", "--force", third)
+    eventually(lambda: not any(Path(f"/proc/{pid}").exists() for pid in processes))
+    settled(hosts, dev, spares=1)
+
+    eventually(lambda: dev.try_("entry", "enable", "--address=fd99::100").returncode == 0)
+    eventually(lambda: get(("fd99::100", 80), "a.test", PING, timeout_s=1).status == 200)
+    assert [] == holders(hosts)
+    dev.run("entry", "disable", "--address-only")
+    eventually(lambda: not any(keepalived_of(hosts, name) for name in NAMES))

@@ -88,6 +88,12 @@ def test_adverts_use_the_cluster_s_network_and_the_address_its_own() -> None:
     assert "unicast" not in configuration(evolve(DUTY, peers=()), "c", DEVICES)
 
 
+def test_adverts_name_a_stand_in_for_an_ipv6_address() -> None:
+    words = " ".join(configuration(evolve(DUTY, address="2001:db8::100"), "c", DEVICES).split())
+    assert "virtual_ipaddress { 127.0.112.1/32 dev lo }" in words
+    assert "virtual_ipaddress_excluded { 2001:db8::100/128 dev eth1 }" in words
+
+
 def test_the_router_id_is_valid_and_follows_from_the_cluster() -> None:
     texts = [configuration(DUTY, f"c{number}", DEVICES) for number in range(2_000)]
     ids = {int(text.partition("virtual_router_id")[2].split()[0]) for text in texts}

@@ -60,8 +60,7 @@ class Keepalived:
                 procfs.send(process, signal.SIGHUP)
         elif noted is not None and noted[1] == place and is_early:
             self.stop()
-            said = f"keepalived has ended ({self._directory.last_words()})"
-            self._failure = self._failure or f"{said}: see {self._directory.log}"
+            self._failure = f"keepalived has ended soon after its start: see {self._directory.log}"
         else:
             self.stop()
             self._start(address, device, text)

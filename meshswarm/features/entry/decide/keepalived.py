@@ -29,6 +29,9 @@ MAX_INTERFACES = 32
 _UNHEARD_GROUP = "224.0.0.254"
 """Without peers keepalived uses multicast. No router listens to this group (RFC 4727)."""
 
+_STAND_IN = "127.0.112.1/32"
+"""Adverts over IPv4 must name an IPv4 address. With a floating IPv6 address they name this."""
+
 _DEVICE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}")
 _OF_ENGINES = re.compile(r"docker0|docker_gwbridge|podman[0-9]+|br-[0-9a-f]{12}")
 
@@ -116,8 +119,9 @@ def configuration(duty: Duty, cluster_id: str, devices: Mapping[str, str]) -> st
         f"  unicast_src_ip {IPv4Address(duty.source)}\n  check_unicast_src\n"
         f"  unicast_peer {{\n{peers}  }}\n"
     )
-    # Adverts over IPv4 cannot name an IPv6 address.
-    block = "virtual_ipaddress_excluded" if ":" in duty.address else "virtual_ipaddress"
+    block = "virtual_ipaddress"
+    if ":" in duty.address:
+        block = f"{block} {{\n    {_STAND_IN} dev lo\n  }}\n  {block}_excluded"
     return f"""global_defs {{
   vrrp_version 3
   vrrp_priority -10
