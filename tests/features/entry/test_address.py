@@ -1,25 +1,30 @@
 """The floating address: who takes part, keepalived's file, refusals, and the leader's command."""
 
+import asyncio
 import json
 import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.network import programs
+from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.decide.address import after_call, next_move
 from meshswarm.features.entry.decide.keepalived import Duty, configuration, devices_in, duty_of
 from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, AddressFacts, AddressMove, EntrySettings
-from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.node import Availability, NodeDescription, NodeState
 from meshswarm.network.routes import routes_of
 from meshswarm.store.commands import SetNodeState, UpdateNode
 from meshswarm.store.topics.entry import ConfigureEntry, PutAddressMove
 from meshswarm.store.view import View
 from tests.cli.test_entry import User
 from tests.support.fake_cluster import FakeClient, then
+from tests.support.patience import PATIENCE_S
 from tests.support.wired import PLAIN, wired
 
 ADDRESS = "203.0.113.100"
@@ -128,6 +133,27 @@ def test_a_host_reports_only_its_own_lasting_addresses() -> None:
         device("msbr1", "10.208.16.4", 20),
     ]
     assert {"192.0.2.1/24": "eth0"} == devices_in(listing, ADDRESS)
+
+
+async def test_a_node_without_keepalived_names_the_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    infos = [
+        {"local": one, "prefixlen": 24, "scope": "global"} for one in ("192.0.2.1", "203.0.113.1")
+    ]
+    monkeypatch.setattr(programs, "listed", lambda *_: [{"ifname": "eth0", "addr_info": infos}])
+    monkeypatch.setattr(programs, "find", lambda _: None)
+    has_news, me = asyncio.Event(), SimpleNamespace(node_id=N1, cluster_id="c")
+    keeper = AddressKeeper(me, tmp_path, (), has_news.set, lambda: None)
+    await keeper.follow(routes_of(cluster(address=ADDRESS)))
+    async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+        work = group.create_task(keeper.run())
+        await has_news.wait()
+        work.cancel()
+    facts = await keeper.described(NodeDescription())
+    missing = "keepalived is not installed: `apt install keepalived`"
+    assert (f"it cannot hold the floating address: {missing}",) == facts.wire.problems
+    assert missing == facts.floating.obstacle
 
 
 # --- the command line -----------------------------------------------------------------------------
