@@ -12,6 +12,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.network import programs
+from meshswarm.agent.runtimes import procfs
 from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.decide.address import after_call, next_move
 from meshswarm.features.entry.decide.keepalived import Duty, configuration, devices_in, duty_of
@@ -154,6 +155,7 @@ async def test_a_node_without_keepalived_names_the_package(
     missing = "keepalived is not installed: `apt install keepalived`"
     assert (f"it cannot hold the floating address: {missing}",) == facts.wire.problems
     assert missing == facts.floating.obstacle
+    assert (DUTY, procfs.boot_id()) == AddressKeeper(me, tmp_path, (), print, print)._loaded()
 
 
 # --- the command line -----------------------------------------------------------------------------
