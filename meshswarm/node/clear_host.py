@@ -5,6 +5,7 @@ from pathlib import Path
 
 from meshswarm.agent.leftovers import leave_overlay, remove_containers
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.entry.agent.keepalived import Keepalived
 from meshswarm.model.service import RuntimeKind
 from meshswarm.node.datadir import DataDir
 from meshswarm.settings import Settings, load_settings
@@ -13,12 +14,16 @@ _USUAL_SOCKET = Path("/run/docker.sock")
 
 
 def clear_host(settings: Settings) -> None:
-    """Remove the node's containers, networks, devices and rules.
+    """Remove the node's floating address, containers, networks, devices and rules.
 
     :raises MeshswarmError: if the node still runs, or if something cannot be removed.
     """
     cluster_id, node_id, engine = settings.cluster.id, settings.me.id, settings.agent.docker_host
     with DataDir.claim(settings.node.data_dir, cluster_id, node_id) as data_dir:
+        try:
+            Keepalived(data_dir.path / "agent").retire()
+        except OSError as error:
+            raise MeshswarmError(f"cannot give the floating address up: {error}") from error
         if RuntimeKind.DOCKER in settings.agent.runtimes and (engine or _USUAL_SOCKET.exists()):
             remove_containers(engine, cluster_id, node_id)
         leave_overlay(node_id, data_dir.path / "agent")

@@ -29,7 +29,15 @@ PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
 CLONE_NEWNS = 0x00020000
 
 ENGINE = ("docker.io", "docker-cli", "docker-buildx", "ca-certificates")
-MANUAL = ("python3-venv", "nftables", "iproute2", "conntrack", "wireguard-tools", "ufw")
+MANUAL = (
+    "python3-venv",
+    "nftables",
+    "iproute2",
+    "conntrack",
+    "wireguard-tools",
+    "keepalived",
+    "ufw",
+)
 BASE = (*ENGINE, *MANUAL, "btrfs-progs", "busybox-static", "procps")
 
 APT_SETTINGS = Path("/etc/apt/apt.conf.d")

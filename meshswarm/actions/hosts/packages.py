@@ -20,6 +20,7 @@ PROGRAMS = (
     Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
     Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
+    Program("keepalived", apt="keepalived", dnf="keepalived"),
     Program("tar", apt="tar", dnf="tar"),
 )
 

@@ -14,7 +14,7 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.settings import AgentIdentity
-from meshswarm.features.entry.agent.keepalived import Keepalived
+from meshswarm.features.entry.agent.keepalived import TAKE_OVER_S, Keepalived
 from meshswarm.features.entry.decide import keepalived as decide
 from meshswarm.features.entry.decide.address import DRAINED
 from meshswarm.features.entry.decide.keepalived import Duty
@@ -35,9 +35,6 @@ PING_S, ANSWER_S, MISSES = 1.0, 2.0, 2
 
 HAND_OVER_S = 8.0
 """How long a host that goes waits for another node to take the address."""
-
-REMOVED_S = 2.5
-"""How long a removed node keeps the address. The others take it sooner, but no longer say so."""
 
 
 class AddressKeeper:
@@ -115,7 +112,7 @@ class AddressKeeper:
 
     async def leave(self) -> None:
         """Hand the address over and end keepalived, since the node was removed."""
-        await self.hand_over(REMOVED_S)
+        await self.hand_over(TAKE_OVER_S)  # the others no longer tell it when they have taken over
         self._has_left, self._duty = True, None
         await self._look()
 

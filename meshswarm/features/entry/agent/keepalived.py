@@ -22,6 +22,9 @@ address stays through a restart of the node, but leaves a host whose routes nobo
 STOP_S = 3.0
 """How long keepalived may take to release the address and end."""
 
+TAKE_OVER_S = 2.5
+"""How long the peers need to take the address from a holder that no longer serves."""
+
 RETRY_S = 5.0
 """The least time between two starts."""
 
@@ -86,6 +89,13 @@ class Keepalived:
             (aside := self.folder / "serves.new").write_text(f"{end_s}\n")
             aside.replace(self.folder / "serves")
             self._end_s = end_s
+
+    def retire(self) -> None:
+        """Give the peers time to take the address, and then stop. Raises `OSError`."""
+        if self._directory.running_release() is not None:
+            self.vouch(serves=False)
+            time.sleep(TAKE_OVER_S)
+        self.stop()
 
     def stop(self) -> None:
         """End keepalived, and remove its address from the host. Raises `OSError`.
