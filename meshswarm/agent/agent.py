@@ -136,6 +136,10 @@ class Agent:
             traffic=self.traffic,
         )
         self._serve()
+        self._open_to_features()
+        self._add_fence(fence)
+
+    def _open_to_features(self) -> None:
         self.parts = self._own_parts()
         """The work that `run` keeps going, by name."""
         self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
@@ -143,7 +147,6 @@ class Agent:
         self.before_shutdown: list[Work] = []
         self.before_removal: list[Work] = []
         """Work that must end before the host shuts down, and before a removed node stops."""
-        self._add_fence(fence)
 
     def _add_fence(self, fence: Fence | None) -> None:
         self.session.before_registering = self._contact.before_registering
