@@ -227,6 +227,8 @@ class Engine:
         kinds = [f"--{kind}={process}/{name}" for kind, name in NAMESPACE_FILES.items()]
         return ["nsenter", f"--net={NAMESPACES / self._rig.namespace(self.host)}", *kinds]
 
+    _entering = entering  # the name that scripts outside this tree use
+
     def _until(self, holds: Callable[[], bool], otherwise: str) -> None:
         deadline = time.monotonic() + START_S
         while not holds():
