@@ -7,8 +7,8 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from meshswarm.actions.hosts import joining, known, upgrade
-from meshswarm.actions.hosts.health import health_of
-from meshswarm.actions.hosts.host import Host
+from meshswarm.actions.hosts.health import Health, health_of
+from meshswarm.actions.hosts.host import Ask, Host
 from meshswarm.cli.contexts import named
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.contexts.files import choose, named_contexts, named_folder
@@ -17,7 +17,7 @@ from meshswarm.cli.contexts.line import context_in, context_of
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.settings import ManagerRow
 
@@ -105,9 +105,10 @@ def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choic
     """Upgrade these hosts, or else all known hosts, of the cluster that commands use."""
     cluster_id, asking = cluster_used(options).id, partial(ask, options)
     doubt_managers()
-    remembered, health = known.load(cluster_id), asking(health_of)
-    names = {member.name for member in health.members.values()}
-    destinations = destinations or [to for name, to in remembered.hosts.items() if name in names]
+    remembered = known.load(cluster_id)
+    if not destinations:
+        names = {member.name for member in asking(health_of).members.values()}
+        destinations = [to for name, to in remembered.hosts.items() if name in names]
     if not destinations:
         raise NotFound(
             "this machine does not know the hosts of the cluster",
@@ -115,10 +116,27 @@ def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choic
         )
     job = new_job(chosen.wheels, docker=False)
     with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
-        plan = upgrade.plan_upgrade(hosts, job.goal, health)
+        plan = upgrade.plan_upgrade(hosts, job.goal, _health(cluster_id, hosts, chosen, asking))
         if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
             _remember(cluster_id, hosts, chosen, is_manager=False)
             upgrade.upgrade(hosts, job, asking, chosen.timeout_s)
+
+
+def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask) -> Health:
+    """Return the cluster's health. If only a tunnel through these hosts gets it, keep using one."""
+    before = known.load(cluster_id)
+    own = [one for one in hosts if one.facts.node and one.facts.node.cluster_id == cluster_id]
+    try:
+        return asking(health_of)
+    except Unavailable:
+        if before.needs_tunnel or not own:
+            raise
+    try:
+        _remember(cluster_id, own, chosen, is_manager=True)
+        return asking(health_of)
+    except BaseException:  # the cluster itself does not answer
+        known.save(cluster_id, before)
+        raise
 
 
 def _remember(cluster_id: str, hosts: Iterable[Host], chosen: Choices, *, is_manager: bool) -> None:
