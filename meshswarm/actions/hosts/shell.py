@@ -15,6 +15,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
 
 _MARK = "meshswarm-script-follows"
@@ -35,6 +36,7 @@ export LC_ALL=C PATH="/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/b
 _SSH_FAILED = 255
 _LAST_LINES = 12
 _PASSWORD_TRIES = 3
+_SUDO_HINT = "the user must be allowed to run any command with sudo; otherwise log in as root"
 
 
 @frozen
@@ -71,8 +73,8 @@ def run_program(command: Sequence[str], feed: bytes = b"") -> Done:
 class Passwords:
     """The passwords for sudo that the user has typed. Each one is tried on the next hosts too."""
 
-    def __init__(self, ask: Callable[[str], str]) -> None:
-        self._ask = ask
+    def __init__(self, ask: Callable[[str], str], tell: Tell = ignore) -> None:
+        self._ask, self._tell = ask, tell
         self._last: str | None = None
 
     def candidates(self, host: str) -> Iterator[str]:
@@ -82,6 +84,7 @@ class Passwords:
         for _ in range(_PASSWORD_TRIES):
             self._last = self._ask(host)
             yield self._last
+            self._tell(info(f"{host}: sudo has refused that password"))
 
 
 class Shell:
@@ -106,13 +109,16 @@ class Shell:
         self._sudo = ("sudo", "-k", "-n")
         if (done := self._try("true")).code == 0:
             return
+        if "must have a tty" in done.errors:
+            hint = "remove `requiretty` from its sudoers, or log in as root"
+            raise Denied("sudo insists on a terminal", where=self.name, hint=hint)
         self._sudo = ("sudo", "-k", "-S", "-p", "")
         for password in passwords.candidates(self.name):
             self._password = password
             # Nothing follows the password, or sudo would count each line as a further attempt.
             if (done := self._start([*self._sudo, "true"], f"{password}\n".encode())).code == 0:
                 return
-        raise Denied("sudo refuses", where=self.name, details=done.last_words)
+        raise Denied("sudo refuses", where=self.name, details=done.last_words, hint=_SUDO_HINT)
 
     def run(self, script: str, purpose: str, feed: bytes = b"") -> str:
         """Run the script with this input, and return its output. It ends at its first failure.

@@ -127,6 +127,7 @@ def _unpack(facts: Facts, release: str) -> str:
 mkdir -p {RELEASES}
 exec 9<{RELEASES}; flock 9  # an interrupted attempt may still run
 [ -e "$release/complete" ] && exit
+trap '[ -e "$release/complete" ] || rm -rf "$release"' EXIT  # it may have filled the disk
 rm -rf "$release"; mkdir -p "$release/wheels"
 tar -x --no-same-owner -C "$release/wheels"
 {quote(facts.python)} -I -m venv --without-pip "$release"

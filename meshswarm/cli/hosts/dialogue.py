@@ -39,7 +39,7 @@ def ask_password(host: str) -> str:
 @contextmanager
 def opened(destinations: Sequence[str], config: Path | None) -> Iterator[list[Host]]:
     """Yield these hosts with their facts. Their connections last as long as the block."""
-    passwords = Passwords(ask_password)
+    passwords = Passwords(ask_password, say_notice)
     with ExitStack() as stack:
         shells = [stack.enter_context(over_ssh(one, config)) for one in destinations]
         hosts = []

@@ -43,7 +43,8 @@ def install(
     Example: `meshswarm install --docker`
     """
     require_linux()
-    job, host = new_job(wheels, docker=docker), Host(Shell(), Passwords(ask_password))
+    job = new_job(wheels, docker=docker)
+    host = Host(Shell(), Passwords(ask_password, job.tell))
     refuse((host, reason) for reason in checks.against_install(host.facts, job.goal))
     planner = partial(steps.install, goal=job.goal)
     lacks_docker = not (docker or host.facts.has_docker or host.facts.node)

@@ -1,6 +1,7 @@
 """From the facts of a host to refusals and steps."""
 
 import base64
+import shutil
 import subprocess
 
 import pytest
@@ -101,6 +102,14 @@ def test_a_plan_leaves_out_what_is_done():
     plans = [steps.install(facts, GOAL) for facts in (before, unpacked, switched, done)]
     assert [4, 3, 1, 0] == list(map(len, plans))
     assert plans[0][-1] == plans[2][0]
+
+
+@pytest.mark.skipif(not shutil.which("flock"), reason="hosts have flock, and this machine has not")
+def test_a_release_that_fails_to_install_takes_no_space(tmp_path):
+    (step,) = steps.prepare(EMPTY, GOAL)
+    command = ["sh", "-euc", step.script.replace(RELEASES, str(tmp_path))]
+    done = subprocess.run(command, input=b"half an archive", capture_output=True, check=False)
+    assert (True, []) == (b"tar" in done.stderr, list(tmp_path.iterdir()))
 
 
 def test_a_renewed_unit_keeps_the_path_of_the_settings():

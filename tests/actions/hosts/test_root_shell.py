@@ -37,9 +37,17 @@ def test_a_password_is_asked_for_once_and_stands_in_no_command_line(calls):
 
 
 def test_three_wrong_passwords_end_the_attempt(calls):
+    told = []
     with pytest.raises(Denied, match="Sorry"):
-        Shell().become_root(Passwords(lambda _: "wrong"))
-    assert 3 == calls.read_text().count(" -S ")
+        Shell().become_root(Passwords(lambda _: "wrong", told.append))
+    assert (3, 3) == (calls.read_text().count(" -S "), len(told))
+
+
+def test_no_password_is_asked_for_if_sudo_insists_on_a_terminal(calls):
+    refusal = "echo 'sudo: sorry, you must have a tty to run sudo' >&2; exit 1"
+    calls.with_name("sudo").write_text(f"#!/bin/sh\n{refusal}\n")
+    with pytest.raises(Denied, match="insists on a terminal"):
+        Shell().become_root(Passwords(pytest.fail))
 
 
 def test_a_script_ends_at_its_first_failure_and_only_its_errors_are_shown():
