@@ -68,7 +68,8 @@ def against_entry(
 def is_newer(version: str, goal: Goal) -> bool:
     """Return whether this version, which a node has reported, is later than that of the build."""
     try:
-        return Version(version) > Version(goal.build.rpartition("-")[0])
+        # A label such as `+patched` says nothing about the order.
+        return Version(version.partition("+")[0]) > Version(goal.build.rpartition("-")[0])
     except InvalidVersion:
         return False  # the node has not reported yet
 

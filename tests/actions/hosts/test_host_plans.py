@@ -95,6 +95,11 @@ def test_a_docker_that_is_stopped_is_an_obstacle_unless_it_may_be_started():
     assert [] == list(checks.against_entry(facts, DOCKER, None, ()))
 
 
+@pytest.mark.parametrize("version", ["", "0.3.9", "0.4.0.dev0", "0.4.0", "0.4.0+patched"])
+def test_a_build_may_replace_a_version_that_is_not_later(version):
+    assert not checks.is_newer(version, GOAL)
+
+
 def test_a_plan_leaves_out_what_is_done():
     before, done = member_facts("a"), installed(member_facts("a"))
     unpacked = evolve(before, releases=done.releases)
