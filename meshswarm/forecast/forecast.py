@@ -12,6 +12,7 @@ from functools import partial
 from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
+from meshswarm.control.explain.sets import tell_sets
 from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.clock import Clock, EventLoop
@@ -23,6 +24,7 @@ from meshswarm.forecast.imported_cluster import Assumptions, Programs, imported_
 from meshswarm.forecast.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.forecast.pool_forecast import AssumedProvider, SimulatedPools
+from meshswarm.forecast.set_forecast import Lags, SimulatedSets
 from meshswarm.forecast.trace import Trace, unlogged
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node, NodeState
@@ -76,6 +78,7 @@ class Question:
     """The load that autoscaled services follow. With None, they keep their replicas."""
     providers: Mapping[str, AssumedProvider] = Factory(dict)
     """The pools that add and remove nodes, by name. Other pools keep their nodes."""
+    lags: Lags = Factory(dict)
 
 
 def forecast(view: View, question: Question, now_ms: int) -> Forecast:
@@ -132,6 +135,7 @@ class _Model:
         self.ideal.observers.append(self.outages.entry)
         self._programs = Programs(lambda: self.ideal.view, self.clock, question.assumed)
         self._hosts: dict[NodeId, Host] = {}
+        self._sets = SimulatedSets(self.ideal, self.outages, self._hosts, question.lags, now_ms)
         for node in view.sorted_nodes():
             if node.state is not NodeState.DOWN:
                 self.start_host(node)
@@ -144,7 +148,7 @@ class _Model:
         self._programs.watch(host)
         self.outages.watch(host)
         host.loop = EventLoop(self.clock)
-        DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS)
+        DirectAgent(host, host.loop, self.ideal, _unwatched, DELAY_MS, self._sets)
 
     def end_host(self, node_id: NodeId) -> None:
         """Cut the power of the node's host, if it runs."""
@@ -293,6 +297,7 @@ class _Model:
             longest_too_few_ms=now.meter.too_few.longest_ms,
             is_too_few=now.meter.too_few.since_ms is not None,
             too_few_reason=now.meter.reason,
+            standby=tuple(self._sets.outcomes(now.name, now.meter)),
         )
 
     def _summary(self, service: Service) -> tuple[str, ...]:
@@ -302,6 +307,8 @@ class _Model:
         if is_past and service.id not in view.runs:
             return ()
         summary = why(view, service, self.ideal.log_time_ms()).summary
+        of_sets = tell_sets(view, service, self.ideal.log_time_ms())
+        summary = tuple(line for line in summary if line not in of_sets)
         return summary if service.spec.mode.is_job else summary[1:]
 
     def _down(self, service: Service, was: _ServiceNow, now: _ServiceNow) -> list[Down]:

@@ -64,6 +64,8 @@ class ServiceForecast:
     is_too_few: bool = False
     too_few_reason: str | None = None
     """Why an autoscaled service has too few tasks in the end, or else had so for the most time."""
+    standby: tuple[str, ...] = ()
+    """The takeovers of its volume sets with their losses, or what they wait for, in sentences."""
 
 
 @frozen(kw_only=True)

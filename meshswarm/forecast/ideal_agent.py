@@ -12,6 +12,7 @@ from meshswarm.agent.reporter import Reporter
 from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import Probed, Records, TaskRecord
+from meshswarm.agent.volumes.sets import VolumeSets
 from meshswarm.cluster.change_feed import Watch
 from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop
@@ -38,6 +39,7 @@ class DirectAgent:
         ideal: IdealManagers,
         watcher: Watcher,
         delay_ms: tuple[int, int],
+        sets: VolumeSets | None = None,
     ) -> None:
         self._host, self._loop, self._ideal, self._delay_ms = host, loop, ideal, delay_ms
         self._rng = random.Random(host.rng.getrandbits(64))
@@ -56,6 +58,7 @@ class DirectAgent:
             on_record=self._probe,
             calls=partial(SimCalls, loop),
         )
+        self._supervisor.volume_sets = sets
         for part in (self._supervisor.run, reporter.run, self._keep_session):
             loop.spawn(part())
 
@@ -118,6 +121,8 @@ class DirectAgent:
                     return
                 if change is not None:
                     self._supervisor.assign(change)
+                    if change.volume_sets is not None:
+                        self._supervisor.look_at_leased()
                 await self._watch.wait()
                 change = sent.next(*self._watch.take())
 

@@ -42,9 +42,9 @@ class TimelineEvent:
     at_ms: int
     """The time since the change that the forecast is about."""
     kind: str
-    """`node`, `managers`, `rollout`, `autoscale`, `pool` or `service`. For tasks: `placed`,
-    `running`, `healthy`, `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or the final
-    state."""
+    """`node`, `managers`, `rollout`, `autoscale`, `pool`, `volume` or `service`. For tasks:
+    `placed`, `running`, `healthy`, `unhealthy`, `waiting`, `stopping`, `traffic`, `no_traffic`, or
+    the final state."""
     service: str | None = None
     slot: str | None = None
     """`SERVICE.SLOT`, or `SERVICE.NODE` for a global service."""

@@ -25,9 +25,18 @@ class AlertKind(Enum):
     CRASH_LOOP = "crash_loop"
     JOB_FAILED = "job_failed"
     CERTIFICATE = "certificate"
+    VOLUME_POOL_LOW = "volume_pool_low"
+    VOLUME_BLOCKED = "volume_blocked"
+    TAKEOVER_WAITS = "takeover_waits"
+    WRITES_LOST = "writes_lost"
+    STANDBY_MISSING = "standby_missing"
+    STANDBY_BEHIND = "standby_behind"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
+
+LATER_KINDS = frozenset(kind for kind in AlertKind if _RANKS[kind] > _RANKS[AlertKind.JOB_FAILED])
+"""The kinds that release 0.3 cannot decode."""
 
 
 class ReceiverKind(Enum):
@@ -44,11 +53,11 @@ def alert_key(kind: AlertKind, subject: str) -> str:
 
 @frozen(kw_only=True)
 class Alert:
-    """One trouble of one node, service, job or certificate. The leader writes these rows."""
+    """One trouble of a node, service, job, certificate or volume. The leader writes these rows."""
 
     kind: AlertKind
     subject: str
-    """The name of the node, service, job or certificate."""
+    """The name of the node, service, job, certificate or volume."""
     message: str
     since_ms: int
     occurrence: str = ""

@@ -93,6 +93,11 @@ class NodeDescription:
         """Return whether the node can own volume sets, and be their standby."""
         return self.volume_pool is not None and not self.volume_pool.obstacle
 
+    @property
+    def low_volume_pool(self) -> str:
+        """Return how full the volume pool is, as a sentence; "" while it has enough room."""
+        return self.volume_pool.low_space if self.volume_pool else ""
+
 
 @frozen(kw_only=True)
 class NodeEvent:

@@ -68,6 +68,10 @@ class CopyStatus:
     """How much of the snapshot that is under way has arrived."""
 
 
+Statuses = Mapping[tuple[str, NodeId], CopyStatus]
+"""The status of copies, by the id of the set and the standby's node."""
+
+
 @frozen(kw_only=True)
 class Aside:
     """A former owner's last data of a set. The node keeps it until a user removes it."""

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from attrs import evolve, frozen
 
+from meshswarm.control.explain.sets import set_changes
 from meshswarm.control.nodes.events import FORGOT, LEADER
 from meshswarm.control.nodes.lost_tasks import why_lost
 from meshswarm.formats.plain_text import plain_line
@@ -49,6 +50,8 @@ class Event:
     id: str = ""
     service: str | None = None
     stack: str | None = None
+    members: tuple[str, ...] = ()
+    """The services that move with a volume set."""
 
     def row(self) -> Mapping[str, object]:
         """Return the event as JSON has it. The keys are never renamed or removed."""
@@ -86,6 +89,7 @@ def past(view: View) -> list[Event]:
         found += _endpoints_past(view, service)
     found += (Event(**fields) for fields in transfer_events(None, view))
     found += (Event(**fields) for fields in pool_events(None, view))
+    found += _sets(View(), view)
     found += _backups(view, view.runs.values())
     for node in view.nodes.values():
         found += node_past(node)
@@ -115,6 +119,7 @@ def changes(before: View, after: View) -> list[Event]:
         found.append(_node(node, "removed", after.clock_ms))
     found += (Event(**fields) for fields in transfer_events(before, after))
     found += (Event(**fields) for fields in pool_events(before, after))
+    found += _sets(before, after)
     found += _endpoint_changes(before, after)
     found += _backups(after, (r for key, r in after.runs.items() if before.runs.get(key) != r))
     tables = zip(_plain_tables(before), _plain_tables(after), strict=True)
@@ -151,7 +156,7 @@ def asked(at_ms: int, by: str, words: str) -> Event:
 def concerns(event: Event, service: Service) -> bool:
     """Return whether the event is about this service, or is a command for it or its stack."""
     if event.kind != "user":
-        return event.service == service.spec.name
+        return service.spec.name in (event.service, *event.members)
     words = event.message.replace(":", " ").replace(";", " ").split()
     names = {service.spec.name, service.id}
     is_stack = service.spec.stack is not None and "stack" in words and service.spec.stack in words
@@ -325,6 +330,14 @@ def _backups(view: View, runs: Iterable[Run]) -> Iterator[Event]:
             event = _service(service, run.phase.value, run.ended_at_ms, run.message)
             volume = service.spec.backup.volume
             yield evolve(event, kind="backup", name=volume, reason=run.reason.value)
+
+
+def _sets(before: View, view: View) -> Iterator[Event]:
+    """Yield the events of volume sets, each under the name of its first volume."""
+    for row in view.volume_sets.values():
+        for at_ms, word, text in set_changes(before, view, row):
+            event = Event(at_ms=at_ms, kind="volume", name=min(row.volumes), event=word, id=row.id)
+            yield evolve(event, node=node_name(view, row.owner), message=text, members=row.services)
 
 
 # --- nodes, and objects without states ------------------------------------------------------------

@@ -69,7 +69,7 @@ WITH_STACK_REVISIONS = (0, 4)
 """The first release in which stacks have revisions."""
 
 WITH_CERTIFICATE_ALERTS = (0, 4)
-"""The first release with alerts about certificates."""
+"""The first release with alerts about certificates and standby copies."""
 
 WITH_RECOVERY = (0, 4)
 """The first release whose rollouts trust health checks, and end their pauses by themselves."""

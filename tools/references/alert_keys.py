@@ -26,7 +26,7 @@ SECTIONS = (
         {
             "name": "`KIND/SUBJECT`",
             "kind": f"{_KINDS}, or `undelivered` for messages that a receiver has not accepted",
-            "subject": "Name of the node, service, job or receiver",
+            "subject": "Name of the node, service, job, certificate, volume or receiver",
             "state": "`firing`, `silenced` if another alert explains it, or `retrying`",
             "since": "When it began",
             "cause": "Name of the alert that explains it",

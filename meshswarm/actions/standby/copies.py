@@ -1,7 +1,7 @@
 """Ask the nodes what only they know: the lag of their copies, and the data that they keep aside."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable
 from typing import TypeVar
 
 from meshswarm.client import Client
@@ -18,6 +18,7 @@ from meshswarm.model.standby_messages import (
     Aside,
     AsideOrder,
     CopyStatus,
+    Statuses,
 )
 from meshswarm.store.view import View
 
@@ -29,18 +30,15 @@ ANSWER_S = 3.0
 REMOVE_S = 120.0
 """How long a node may take to remove data that it has kept aside."""
 
-Statuses = Mapping[tuple[str, NodeId], CopyStatus]
-"""The status of copies, by the id of the set and the standby's node."""
 
-
-async def copy_statuses(client: Client, view: View) -> Statuses:
-    """Return the status of each copy whose node answers within `ANSWER_S`.
+async def copy_statuses(client: Client, view: View, limit_s: float | None = None) -> Statuses:
+    """Return the status of each copy whose node answers within `limit_s`, or `ANSWER_S`.
 
     `view` needs the nodes and the volume sets. Without a set, no node is asked.
     """
     ids = {one.node_id for row in view.volume_sets.values() for one in row.standbys}
     nodes = (view.nodes[one] for one in ids if one in view.nodes)
-    answers, _ = await _ask(client, nodes, STATUS, dict[str, CopyStatus])
+    answers, _ = await _ask(client, nodes, STATUS, dict[str, CopyStatus], limit_s)
     return {(key, on): one for on, found in answers.items() for key, one in found.items()}
 
 
@@ -74,19 +72,20 @@ async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
 
 
 async def _ask(
-    client: Client, nodes: Iterable[Node], method: str, kind: type[T]
+    client: Client, nodes: Iterable[Node], method: str, kind: type[T], limit_s: float | None = None
 ) -> tuple[dict[NodeId, T], dict[str, str]]:
     """Ask all nodes at once. Return the answers, and by their names why the others gave none."""
     answers: dict[NodeId, T] = {}
     silent: dict[str, str] = {}
+    limit_s = ANSWER_S if limit_s is None else limit_s
 
     async def ask(node: Node) -> None:
         try:
-            async with asyncio.timeout(ANSWER_S):
-                reply = await (await client.reach(node.id)).call(method, None, timeout_s=ANSWER_S)
+            async with asyncio.timeout(limit_s):
+                reply = await (await client.reach(node.id)).call(method, None, timeout_s=limit_s)
             answers[node.id] = codec.structure(reply.body, kind, lenient=True)
         except TimeoutError:
-            silent[node.name] = f"it took more than {ANSWER_S:g} s"
+            silent[node.name] = f"it took more than {limit_s:g} s"
         except MeshswarmError as error:
             silent[node.name] = error.message
 

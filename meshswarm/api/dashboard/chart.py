@@ -38,6 +38,8 @@ class Chart:
     """Slots that stay down, each with its reason."""
     more_rows: int
     untouched: int
+    standby: tuple[tuple[str, str], ...] = ()
+    """Services, each with the fate of its volume set."""
 
 
 def named(names: Sequence[str], one: str, many: str) -> str:
@@ -89,6 +91,7 @@ def chart_of(outcome: Outcome) -> Chart:
         rows=tuple(_row(row, outcome, end_ms) for row in rows),
         ticks=tuple((round(100 * at / end_ms, 2), text) for at, text in sorted(labels.items())),
         notes=tuple(reasons.values())[:MAX_NOTES],
+        standby=tuple(outcome.get("standby", ())),
         more_rows=outcome["more_rows"],
         untouched=outcome["untouched"],
     )

@@ -18,6 +18,7 @@ from meshswarm.api.dashboard.models.usage import percent
 from meshswarm.api.dashboard.rendering import TEMPLATES, render
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.store.lookups.volume_sets import sets_of
 
 TEMPLATES.globals.update(
     service_link=words.service_link,
@@ -79,7 +80,8 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
         return flag(scene), scene.quorum, scene.usage, survey
     run = survey.view.runs.get(service.id)
     job = survey.view.jobs.get(run.job_id) if run and run.job_id else None
-    return flag(scene), scene.quorum, scene.usage, survey.states[service.id], job
+    state, sets = survey.states[service.id], sets_of(survey.view, subject.name)
+    return flag(scene), scene.quorum, scene.usage, state, job, sets
 
 
 def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Drawing:

@@ -5,6 +5,9 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from attrs import evolve
+
+from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import NodeStats
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.drawing import Kind, Subject
@@ -95,8 +98,8 @@ class Measurer:
                     calls.create_task(ask(node.id), name=f"measure {node.name}")
                     tasks = len(view.tasks_by_node.get(node.id, ())) if node.id in detailed else 0
                     await asyncio.sleep(1 / NODES_PER_S + tasks / TASKS_PER_S)
-        usage = self.usage
-        self.usage = await asyncio.to_thread(with_round, usage, view, answers, services, now_ms())
+        usage = await asyncio.to_thread(with_round, self.usage, view, answers, services, now_ms())
+        self.usage = evolve(usage, copies=await copy_statuses(client, view) if services else {})
 
 
 def targets(view: View, pages: Collection[tuple[Kind, str]]) -> tuple[set[ServiceId], set[NodeId]]:

@@ -15,6 +15,7 @@ from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.view import View
@@ -51,6 +52,8 @@ class Facts:
         self.status = status
         self.view = view
         self.now_ms = now_ms
+        self.copies: Statuses = {}
+        """The answers of the standbys."""
 
     @cached_property
     def nodes(self) -> list[tuple[Node, Load]]:

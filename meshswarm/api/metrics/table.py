@@ -1,7 +1,7 @@
 """List all metrics. The manual's reference is made of this table.
 
-Labels name nodes, services, jobs and receivers, or have a fixed set of values. No label names a
-task, a run or a revision, so the number of series does not grow with time or with replicas.
+Labels name nodes, services, jobs, volumes and receivers, or have a fixed set of values. No label
+names a task, a run or a revision, so the number of series does not grow with time or with replicas.
 No name or label is ever renamed or removed.
 """
 
@@ -19,8 +19,11 @@ from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_set import CopyState, Standby, VolumeSet
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed
+from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
 
 
 def _seconds(ms: float | None) -> float | None:
@@ -37,6 +40,25 @@ def _rollouts(facts: Facts) -> Iterable[tuple[ServiceFacts, Rollout]]:
 
 def _queues(facts: Facts) -> Iterable[tuple[str, list[Notification]]]:
     return ((name, queue_of(facts.view, name)) for name in sorted(facts.view.alert_receivers))
+
+
+def _sets(facts: Facts) -> Iterable[VolumeSet]:
+    return (row for row in sorted_sets(facts.view) if row.names)
+
+
+def _copies(facts: Facts) -> Iterable[tuple[tuple[str, str], Standby, int | None]]:
+    """Yield the labels, the row and the lag of each copy."""
+    for row in _sets(facts):
+        for one in row.standbys:
+            status = facts.copies.get((row.id, one.node_id))
+            labels = row.names[0], name_of(facts.view, one.node_id)
+            yield labels, one, status.lag_ms if status else None
+
+
+def _lost_s(row: VolumeSet) -> float | None:
+    if (switch := row.last_switch) is None:
+        return None
+    return float("nan") if switch.lost_ms is None else switch.lost_ms / 1_000
 
 
 def _nodes_by_state(facts: Facts) -> Samples:
@@ -72,6 +94,10 @@ _job = Each[JobFacts](
     lambda one: (one.row.spec.name, one.row.spec.stack or ""),
 )
 _receiver = Each[tuple[str, list[Notification]]](("receiver",), _queues, lambda one: (one[0],))
+_set = Each[VolumeSet](("volume",), _sets, lambda row: row.names[:1])
+_copy = Each[tuple[tuple[str, str], Standby, int | None]](
+    ("volume", "node"), _copies, lambda c: c[0]
+)
 _certificate = Each[Certificate](
     ("name",),
     lambda facts: sorted(facts.view.certificates.values(), key=lambda one: one.name),
@@ -127,8 +153,12 @@ OF_MANAGER = {
         _timed("journal_size_bytes", "Size of the log on disk.", lambda m: m["journal_bytes"]),
         _timed("journal_free_bytes", "Free space on the log's disk.", lambda m: m["free_bytes"]),
     ),
+    "Lag of standby copies": (
+        _copy("standby_lag_seconds", "Age of a copy. Left out if its node does not say it in 1 s.",
+              lambda c: _seconds(c[2])),
+    ),
 }
-"""The metrics in which managers differ. They cost the same in a cluster of any size."""
+"""The metrics in which managers differ. Only the lags cost more in a larger cluster."""
 
 OF_CLUSTER = {
     "Cluster": (
@@ -157,6 +187,8 @@ OF_CLUSTER = {
               lambda n: n[0].state is NodeState.READY),
         _node("node_disk_low", "1 if the node is low on disk space.",
               lambda n: bool(n[0].description.low_disk)),
+        _node("node_volume_pool_low", "1 if the node's volume pool is low on space.",
+              lambda n: bool(n[0].description.low_volume_pool)),
         _node("node_tasks", "The node's tasks that have not ended.", lambda n: n[1].tasks),
         _node("node_cpu_cores", "Processors that the node offers.",
               lambda n: n[0].description.resources.nano_cpus / 1e9),
@@ -208,6 +240,20 @@ OF_CLUSTER = {
              _last_success_s),
         _job("job_next_run_timestamp_seconds", "When the schedule starts the next run.",
              lambda j: None if j.row.is_paused else _seconds(j.row.next_fire_ms)),
+    ),
+    "Standby copies": (
+        _copy.info("standby_info", "A copy of a set, named by its first volume, with its state.",
+                   state=lambda c: c[1].state.value),
+        _set("standby_copies_desired", "Copies that the set should have.",
+             lambda s: s.policy.copies),
+        _set("standby_copies_whole", "Copies that were whole when their nodes last reported.",
+             lambda s: sum(one.state is CopyState.WHOLE for one in s.standbys)),
+        _set("takeover_running", "1 while a takeover, move or restore is under way.",
+             lambda s: s.takeover is not None),
+        _set("takeover_last_timestamp_seconds", "When the last one ended.",
+             lambda s: _seconds(s.last_switch.at_ms) if s.last_switch else None),
+        _set("takeover_last_lost_seconds", "Writes that it may have lost; NaN if that is unknown.",
+             _lost_s),
     ),
     "Alerts": (
         Metric("alert_firing", "An alert that fires. It is silenced if another one explains it.",

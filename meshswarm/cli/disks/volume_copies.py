@@ -1,18 +1,19 @@
 """Join what the store knows of volumes with what the nodes' engines have. Pure."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import cast
 
 from attrs import Factory, define
 
-from meshswarm.actions.standby.copies import Statuses
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant, node_name
+from meshswarm.control.explain.sets import copies_in_lines
 from meshswarm.control.ties.groups import specs_in
-from meshswarm.formats.wording import size, span
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
 from meshswarm.model.volume_set import Standby, VolumeSet
@@ -104,7 +105,7 @@ class Copies:
                 Column("SIZE", size_cell, is_kept=True),
                 Column("USE", "use"),
                 Column("SINCE", "since"),
-                *([Column("STANDBY", _standby_cell, is_note=True)] if view.volume_sets else []),
+                *([Column("STANDBY", self._copies_cell, is_note=True)] if view.volume_sets else []),
             ),
             rows=rows,
         )
@@ -147,6 +148,14 @@ class Copies:
             "received_bytes": status.received_bytes if status else None,
             "message": standby.obstacle,
         }
+
+    def _copies_cell(self, row: Row) -> str:
+        node_id = self._view.node_ids.get(name := str(row["node"]), NodeId(name))
+        found = set_among(self._view, cast("list[str]", row["volumes"]), (node_id,))
+        if found is None:
+            return ""
+        said = "; ".join(copies_in_lines(self._view, found, self._statuses))
+        return f"takeover under way; {said}" if found.takeover else said
 
     def _use_of(self, copy: Copy) -> str:
         if is_path(copy.name):
@@ -197,24 +206,6 @@ def _order(held: HeldVolumes) -> tuple[str, int, str]:
 
 def _service_cell(row: Row) -> str:
     return "exists" if row["service_exists"] else "removed" if row["service"] else ""
-
-
-def _standby_cell(row: Row) -> str:
-    if not isinstance(copies := row["standbys"], list):
-        return ""
-    said = "; ".join(map(_copy_in_words, copies)) or "no copy"
-    return f"takeover under way; {said}" if row["takeover"] else said
-
-
-def _copy_in_words(copy: Row) -> str:
-    lag_ms, received, more = copy["lag_ms"], copy["received_bytes"], "lag unknown"
-    if received is None:
-        more = "node is down" if copy["node_state"] == "down" else "no answer"
-    elif copy["state"] == "copying":
-        more = f"{size(received)} received"
-    elif isinstance(lag_ms, int):
-        more = f"lag {span(lag_ms)}"
-    return ", ".join(filter(None, (f"{copy['node']} {copy['state']}", more, str(copy["message"]))))
 
 
 def _sum(sizes: Sequence[int | None]) -> int | None:

@@ -13,12 +13,16 @@ from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
+from meshswarm.control.explain.sets import copies_in_lines, findings
 from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few
+from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.store.handlers.restored import GONE
+from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of
 
 THIS_MACHINE = "this machine"
 
@@ -52,7 +56,25 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield from check_overlay(facts.nodes, facts.networks)
         yield from check_published_ports(facts.services)
     yield from check_data(facts.tasks)
+    yield from check_standbys(facts)
     yield from check_room(facts)
+
+
+def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
+    """Judge the volume sets and pools, and name each copy with its lag."""
+    view = facts.view
+    found = [one for one in findings(view, facts.now_ms) if one.is_trouble]
+    for one in found:
+        is_stopped = one.alert in (AlertKind.TAKEOVER_WAITS, AlertKind.VOLUME_BLOCKED)
+        yield (error if is_stopped else warning)("standby", one.text, hint=one.command)
+    troubled = {one.volume for one in found if one.alert is not AlertKind.WRITES_LOST}
+    for row in (row for row in sorted_sets(view) if row.names):
+        copies = "; ".join(copies_in_lines(view, row, facts.copies))
+        what = f"{row.title} is on {name_of(view, row.owner)}; standby: {copies}"
+        yield (warning if min(row.volumes) in troubled else ok)("standby", what)
+    for node in view.sorted_nodes():
+        if low := node.description.low_volume_pool:
+            yield warning("disk", f"on {node.name}, {low}", hint="meshswarm volume aside ls")
 
 
 def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:

@@ -8,7 +8,9 @@ from meshswarm.answers import Answer
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
+from meshswarm.store.view import View
 
 
 @frozen(kw_only=True)
@@ -55,3 +57,7 @@ class ClusterFacts:
     services: tuple[Service, ...] = ()
     tasks: tuple[Task, ...] = ()
     """All tasks, if some slot has data on a node."""
+    view: View = Factory(View)
+    """The tables from which volume sets are judged."""
+    copies: Statuses = Factory(dict)
+    now_ms: int = 0

@@ -6,11 +6,14 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from meshswarm import __version__
+from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
+from meshswarm.control.explain.sets import TABLES
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
+from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
@@ -40,6 +43,9 @@ async def gather_cluster(client: "Client") -> ClusterFacts:
         networks=() if view is None else tuple(view.networks.values()),
         services=() if view is None else tuple(view.services.values()),
         tasks=() if view is None else tuple(view.tasks.values()),
+        view=view or View(),
+        copies={} if view is None else await copy_statuses(client, view),
+        now_ms=now_ms(),
     )
 
 
@@ -53,9 +59,8 @@ async def _read(client: "Client") -> View | None:
     """Return the tables that the checks need, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            tables = Table.NODES, Table.NETWORKS, Table.SERVICES, Table.HELD_VOLUMES
-            view = await client.read(*tables)
-            return await client.read(*tables, Table.TASKS) if view.held_volumes else view
+            view = await client.read(*TABLES)
+            return await client.read(*TABLES, Table.TASKS) if view.held_volumes else view
     except (MeshswarmError, TimeoutError):
         return None
 

@@ -161,6 +161,7 @@ async def _tell(client: "Client", options: Options, wanted: Wanted, service: str
 def _tables() -> tuple[Table, ...]:
     """Return the tables that `event_history` needs."""
     return (
+        Table.JOBS,
         Table.MEMBERS,
         Table.NODES,
         Table.NODE_POOLS,
@@ -171,6 +172,7 @@ def _tables() -> tuple[Table, ...]:
         Table.SCALINGS,
         Table.STACKS,
         Table.TASKS,
+        Table.VOLUME_SETS,
         Table.VOLUME_TRANSFERS,
         Table.CONFIGS,
         Table.SECRETS,

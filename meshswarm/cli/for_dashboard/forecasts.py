@@ -4,7 +4,9 @@ import time
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from meshswarm.actions.simulation import question_of, state_and_managers
+from attrs import evolve
+
+from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.options import Options
 from meshswarm.forecast.forecast import Forecast, forecast
@@ -22,12 +24,13 @@ OTHERS_S = 20.0
 def what_if(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
     view, answers = ask(options, state_and_managers)
+    lags = ask(options, lambda client: lags_of(client, view)) if view.volume_sets else {}
     began = time.monotonic()
     for number, node in enumerate(order["nodes"]):
         if number and time.monotonic() - began > OTHERS_S:
             return
         kill, drain = ([node], []) if order["event"] == "kill" else ([], [node])
-        question = question_of(view, answers, kill=kill, drain=drain)
+        question = evolve(question_of(view, answers, kill=kill, drain=drain), lags=lags)
         found = forecast(view, question, now_ms())
         # Tasks that fail and restart by themselves are not part of the answer.
         rows = [row for row in slot_rows(found) if row.served]
@@ -58,6 +61,7 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
         "out": sorted(out),
         "away": {one.name: one.longest_outage_ms for one in away},
         "short": sorted(short),
+        "standby": [(one.name, text) for one in found.services for text in one.standby][:MAX_ROWS],
         "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
         "more_rows": max(0, len(rows) - MAX_ROWS),
         "untouched": len(found.services) - len(services),

@@ -14,6 +14,7 @@ from meshswarm.cli.terminal.tables import hanging, wrapped
 from meshswarm.forecast.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.forecast.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.forecast.pool_forecast import AssumedProvider
+from meshswarm.forecast.set_forecast import COPY_MS
 from meshswarm.formats.wording import count, span
 from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
@@ -57,6 +58,8 @@ def preamble(view: View, question: Question) -> Iterator[str]:
         f"check passes {health}, failing tasks keep failing, a silent node is down after "
         f"{lasting(question.policy.down_ms)}"
     )
+    if view.volume_sets:
+        yield f"assumed: standby copies keep their lag, and a new one takes {lasting(COPY_MS)}"
     for name, provider in question.providers.items():
         yield f"assumed: {_provider(name, provider)}"
         if provider.basis != "given" and view.node_pools[name].state.list_error:
@@ -260,7 +263,7 @@ def what_stays_down(found: Forecast) -> Iterator[str]:
     for one in short:
         yield f"{one.name} {'has' if one.is_too_few else 'had'} too few: {one.too_few_reason}"
     for one in found.services:
-        for sentence in one.summary:
+        for sentence in (*one.standby, *one.summary):
             yield f"{one.name}: {sentence}"
         for _, alike in groupby(one.down, key=lambda down: evolve(down, slot="")):
             first, *others = alike

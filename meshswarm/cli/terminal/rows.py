@@ -207,7 +207,8 @@ def _node_notes(row: Row) -> str:
     problems = row["network_problems"]
     assert isinstance(problems, list), f"a list, not {problems!r}"
     disk = f"low on disk space, gets no new images: {row['low_disk']}" if row["low_disk"] else ""
-    return "; ".join(str(one) for one in (row["message"], disk, *problems) if one)
+    notes = (row["message"], disk, row["low_volume_pool"], *problems)
+    return "; ".join(str(one) for one in notes if one)
 
 
 def _role(row: Row) -> str:
@@ -249,6 +250,7 @@ def node_row(
         "overlay": overlay.transport_of(node).value,
         "network_problems": overlay.troubles(node),
         "low_disk": node.description.low_disk,
+        "low_volume_pool": node.description.low_volume_pool,
         "since": instant(node.since_ms),
         "held_since": instant(node.held_since_ms),
         "downs": [instant(at_ms) for at_ms in node.downs_ms],

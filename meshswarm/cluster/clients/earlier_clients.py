@@ -1,9 +1,9 @@
-"""Show rows to clients of release 0.3, which cannot decode `DesiredState.FETCHED` and
-`AlertKind.CERTIFICATE`."""
+"""Show rows to clients of release 0.3, which cannot decode `DesiredState.FETCHED` and the
+`LATER_KINDS` of alerts."""
 
 from attrs import evolve
 
-from meshswarm.model.alert import AlertKind, Notification
+from meshswarm.model.alert import LATER_KINDS, Notification
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.feed import Delta
 from meshswarm.store.persistent_map import Map
@@ -23,7 +23,7 @@ def earlier_view(view: View) -> View:
 
 def earlier_alerts(view: View) -> View:
     """Return the view without the alerts that such a client cannot read."""
-    alerts = {key: one for key, one in view.alerts.items() if one.kind is not AlertKind.CERTIFICATE}
+    alerts = {key: one for key, one in view.alerts.items() if one.kind not in LATER_KINDS}
     queued = {key: _known_changes(one) for key, one in view.notifications.items()}
     return evolve(view, alerts=Map(alerts), notifications=Map(queued))
 
@@ -33,13 +33,13 @@ def earlier_delta(delta: Delta) -> Delta:
     return evolve(
         delta,
         tasks=tuple(map(_known, delta.tasks)),
-        alerts=tuple(one for one in delta.alerts if one.kind is not AlertKind.CERTIFICATE),
+        alerts=tuple(one for one in delta.alerts if one.kind not in LATER_KINDS),
         notifications=tuple(map(_known_changes, delta.notifications)),
     )
 
 
 def _known_changes(row: Notification) -> Notification:
-    known = (one for one in row.changes if one.alert.kind is not AlertKind.CERTIFICATE)
+    known = (one for one in row.changes if one.alert.kind not in LATER_KINDS)
     return evolve(row, changes=tuple(known))
 
 

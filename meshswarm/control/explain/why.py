@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from attrs import frozen
 
 from meshswarm.control.explain.rollout import tell_rollout, tell_run
+from meshswarm.control.explain.sets import if_silent, tell_sets
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.control.jobs.runs import is_complete
 from meshswarm.control.nodes.drain import tell_leaving
@@ -26,6 +27,7 @@ from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.volumes.homes import home_of, opened, waits_there
+from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.control.volumes.transfer_locks import tell_transfers
 from meshswarm.entry.services import goes_to_zero, is_routed
 from meshswarm.formats.wording import span
@@ -33,6 +35,7 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.lookups.volume_sets import set_among, set_of
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 
@@ -167,6 +170,7 @@ def summary_of(
         lines += tell_rollout(view, service, slots, now_ms)
     lines += tell_leaving(view, service, now_ms)
     lines += tell_transfers(view, service, [slot.number for slot in slots])
+    lines += tell_sets(view, service, now_ms)
     lines += warnings_of(view, service)
     lines += tell_low_disks(view, service)
     if not any(node.state is NodeState.READY for node in view.nodes.values()):
@@ -234,6 +238,10 @@ def reason_of(view: View, service: Service, slot: Slot, now_ms: int) -> tuple[Re
 
 def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     """Return the future of a task on a silent node, in a sentence."""
+    said = f"its node is {node.state.value}: {node.message}"
+    row = set_of(view, task) or set_among(view, held_by(view, task), (node.id,))
+    if row is not None and (node.state is NodeState.DOWN or not node.restart_ms):
+        return f"{said}; {if_silent(view, row)}"
     if node.is_shutting_down and node.state is NodeState.SUSPECT:
         kept = waits_there(view, task)
         return f"its host has shut down; it starts again with {node.name}" + (
@@ -242,7 +250,6 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
     if node.restart_ms and node.state is NodeState.SUSPECT:
         return f"its node is restarting, {node.message}"
     spec = running_spec(view, task)
-    said = f"its node is {node.state.value}: {node.message}"
     if waits := waits_there(view, task):
         return f"{said}; it goes on there when the node returns, because {waits}"
     is_stranded = node.state is NodeState.DOWN and task.slot > 0

@@ -31,6 +31,11 @@ def sorted_sets(view: View) -> list[VolumeSet]:
     return [view.volume_sets[key] for key in sorted(view.volume_sets)]
 
 
+def sets_of(view: View, service: str) -> list[VolumeSet]:
+    """Return the sets that move with the named service or job."""
+    return [row for row in sorted_sets(view) if row.names and service in row.services]
+
+
 def find_set(view: View, set_id: str) -> VolumeSet:
     """Return the set with this id. Raises `NotFound`."""
     row = view.volume_sets.get(set_id)

@@ -3,7 +3,7 @@
 from typing import get_args
 
 from meshswarm.model import volume_set as sets
-from meshswarm.model.alert import AlertKind
+from meshswarm.model.alert import LATER_KINDS, AlertKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
 from meshswarm.model.node import Node, NodeDescription
@@ -52,7 +52,7 @@ NEWS |= News(
         NodeDescription: frozenset({"floating"}),
     },
 )
-NEWS |= News(members={AlertKind: frozenset({"CERTIFICATE"})})
+NEWS |= News(members={AlertKind: frozenset(kind.name for kind in LATER_KINDS)})
 NEWS |= News(
     classes=frozenset({AnnounceShutdown}), attributes={Node: frozenset({"is_shutting_down"})}
 )

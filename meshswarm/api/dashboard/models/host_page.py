@@ -98,7 +98,8 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
             else (f" is {host.word}.",)
         )
     yield Sentence(host.tone, (node.name, *lead), rest)
-    notes = (node.message, node.description.low_disk, *node.description.wire.problems)
+    facts = node.description
+    notes = (node.message, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
     yield from (Sentence(Tone.OK, (), as_sentence(note, view.node_ids)) for note in notes if note)
     live = (tile.task for tile in host.tiles if tile.task.is_live)
     if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):

@@ -28,6 +28,7 @@ from meshswarm.api.dashboard.models.words import (
     next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
+from meshswarm.control.explain.sets import copies_in_lines
 from meshswarm.control.explain.why import summary_of
 from meshswarm.control.rollouts.turns import policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
@@ -35,10 +36,12 @@ from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.volume_sets import sets_by_volume, sets_of
 from meshswarm.store.view import View
 
 MAX_REPLICAS = 50
@@ -121,7 +124,7 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
             for number, replica in enumerate(shown[:MAX_REPLICAS])
         ],
         curves=curves if series or state.serving else (),
-        facts=[fact for fact in _facts(view, service) if fact.values],
+        facts=[fact for fact in _facts(view, service, scene.usage.copies) if fact.values],
         events=events_of(view, [state], ()),
     )
 
@@ -162,7 +165,7 @@ def _says(
     if lines := [
         line for line in lines if not (state.cause and line.endswith(f": {state.detail}"))
     ]:
-        names = {*view.service_ids, *view.node_ids}
+        names = {*view.service_ids, *view.node_ids, *sets_by_volume(view)}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
 
 
@@ -286,7 +289,7 @@ def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool
     )
 
 
-def _facts(view: View, service: Service) -> Iterator[Fact]:
+def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
     """Yield what the service is. The environment is left out, since it often holds passwords."""
     spec, task = service.spec, service.spec.task
     yield Fact("Image" if task.image else "Command", [image_of(task)], is_code=True)
@@ -304,6 +307,9 @@ def _facts(view: View, service: Service) -> Iterator[Fact]:
     yield Fact("Address", list(virtual_addresses(view, service).values()), is_code=True)
     yield Fact("Networks", [use.name for use in task.networks])
     yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
+    for row in (sets := sets_of(view, spec.name))[:MAX_REPLICAS]:
+        title = [f"{row.title}:"] if len(sets) > 1 else []
+        yield Fact("Standby", [*title, *copies_in_lines(view, row, copies)])
     check = task.healthcheck
     yield Fact("Health", [f"checked every {check.interval_s:g} s"] if check else [])
     update = with_order(view, spec, spec.update)

@@ -7,6 +7,7 @@ from attrs import Factory, frozen
 
 from meshswarm.answers import NodeStats
 from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.store.view import View
 
@@ -48,6 +49,7 @@ class Usage:
     nodes: Mapping[NodeId, Series] = Factory(dict)
     services: Mapping[ServiceId, Series] = Factory(dict)
     tasks: Mapping[str, TaskUse] = Factory(dict)
+    copies: Statuses = Factory(dict)
 
     def shares(self, node_id: NodeId) -> tuple[float | None, float | None]:
         """Return the parts of a node's processors and memory that are in use, from 0 to 1."""

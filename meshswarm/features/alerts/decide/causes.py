@@ -46,7 +46,7 @@ class Causes:
 
     def _service_of(self, alert: Alert) -> Service | None:
         view = self._view
-        if alert.kind in (AlertKind.NODE_LOST, AlertKind.DISK_LOW, AlertKind.CERTIFICATE):
+        if alert.kind not in (AlertKind.ROLLOUT_FAILED, AlertKind.CRASH_LOOP, AlertKind.JOB_FAILED):
             return None
         job = view.job_named(alert.subject) if alert.kind is AlertKind.JOB_FAILED else None
         run = last_result(view, job) if job else None

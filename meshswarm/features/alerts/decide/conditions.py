@@ -1,4 +1,4 @@
-"""Find the troubles of nodes, services, jobs and certificates in a view.
+"""Find the troubles of nodes, services, jobs, certificates and volume sets in a view.
 
 An alert that fires ends only once its subject works again, not as soon as a repair begins. So some
 conditions also read the stored alerts.
@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from attrs import evolve
 
+from meshswarm.control.explain.sets import findings
 from meshswarm.control.nodes.mass_outage import is_held
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.services.crash_loops import failures, last_failure, ran_ms
@@ -23,6 +24,7 @@ from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.volume_set import CopyState
 from meshswarm.store.lookups.jobs import has_failed, last_result
 from meshswarm.store.view import View
 
@@ -49,6 +51,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
     for node in view.nodes.values():
         yield from _of_node(view, node, now_ms)
     yield from _of_certificates(view, now_ms)
+    yield from _of_sets(view, now_ms)
     for job in view.jobs.values():
         run = last_result(view, job)
         if run is not None and run.phase is RunPhase.FAILED:
@@ -137,6 +140,23 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
         message = f"node {name} is low on disk space: {low_disk}"
         events = (one.at_ms for one in reversed(node.events) if one.event == DISK_LOW)
         yield _alert(AlertKind.DISK_LOW, name, message, next(events, now_ms))
+    if low_pool := node.description.low_volume_pool:
+        yield _alert(AlertKind.VOLUME_POOL_LOW, name, f"on node {name}, {low_pool}", now_ms)
+
+
+def _of_sets(view: View, now_ms: int) -> Iterator[Alert]:
+    """Yield the stored alerts that last until enough copies are whole, and then the present ones,
+    which replace them."""
+    for row in view.volume_sets.values():
+        whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
+        if row.names and whole < row.policy.copies:
+            yield from _stored(view, AlertKind.STANDBY_MISSING, min(row.volumes))
+            yield from _stored(view, AlertKind.STANDBY_BEHIND, min(row.volumes))
+    for one in findings(view, now_ms):
+        if one.alert is not None:
+            alert = _alert(one.alert, one.volume, str(one), one.since_ms or now_ms)
+            is_event = one.alert in (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS)
+            yield evolve(alert, occurrence=f"{one.since_ms} {one.command}" if is_event else "")
 
 
 def _of_rollout(view: View, name: str, rollout: Rollout | None, now_ms: int) -> Iterator[Alert]:

@@ -4,7 +4,7 @@ from attrs import evolve
 
 from meshswarm.features.alerts.decide.causes import Causes
 from meshswarm.features.alerts.decide.conditions import troubles
-from meshswarm.model.alert import Alert, AlertKind
+from meshswarm.model.alert import LATER_KINDS, Alert, AlertKind
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, managers_know
 from meshswarm.store.view import Table, View
@@ -21,6 +21,8 @@ TABLES = (
     Table.ALERTS,
     Table.HTTP_ENTRIES,
     Table.CERTIFICATES,
+    Table.NETWORKS,
+    Table.VOLUME_SETS,
 )
 """The tables that `firing` reads."""
 
@@ -50,7 +52,7 @@ def alert_changes(view: View, now_ms: int) -> list[ChangeAlerts]:
     """Return the commands that make the stored alerts equal to the present ones."""
     present = firing(view, now_ms)
     if not managers_know(view, WITH_CERTIFICATE_ALERTS):
-        present = [one for one in present if one.kind is not AlertKind.CERTIFICATE]
+        present = [one for one in present if one.kind not in LATER_KINDS]
     put = [one for one in present if _state(one) != _state(view.alerts.get(one.key))]
     ended = sorted(set(view.alerts) - {one.key for one in present})
     return [

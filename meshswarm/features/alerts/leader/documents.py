@@ -23,6 +23,12 @@ _HINTS = {
     AlertKind.CRASH_LOOP: "meshswarm why {}",
     AlertKind.JOB_FAILED: "meshswarm why {}",
     AlertKind.CERTIFICATE: "meshswarm entry ls",
+    AlertKind.VOLUME_POOL_LOW: "meshswarm volume aside ls",
+    AlertKind.VOLUME_BLOCKED: "meshswarm doctor",
+    AlertKind.TAKEOVER_WAITS: "meshswarm doctor",
+    AlertKind.WRITES_LOST: "meshswarm events --since 1h",
+    AlertKind.STANDBY_MISSING: "meshswarm node ls",
+    AlertKind.STANDBY_BEHIND: "meshswarm volume ls",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is no longer lost",
@@ -31,6 +37,12 @@ _ENDS = {
     AlertKind.CRASH_LOOP: "service {} no longer crashes",
     AlertKind.JOB_FAILED: "job {} no longer fails",
     AlertKind.CERTIFICATE: "the certificate for {} is issued, or no longer needed",
+    AlertKind.VOLUME_POOL_LOW: "the volume pool of node {} is no longer low on space",
+    AlertKind.VOLUME_BLOCKED: "volume {} is no longer blocked",
+    AlertKind.TAKEOVER_WAITS: "the takeover of {} no longer waits for you",
+    AlertKind.WRITES_LOST: "the takeover of {} is past; its lost writes were not merged",
+    AlertKind.STANDBY_MISSING: "volume {} no longer lacks a standby",
+    AlertKind.STANDBY_BEHIND: "the standby of {} is no longer behind",
 }
 
 

@@ -53,6 +53,8 @@ class _Copy:
     received_bytes: int = 0
     failures: int = 0
     obstacle: str = ""
+    unanswered: str = ""
+    """Why the last poll has failed."""
     is_checked: bool = False
     """Whether the node is known to have no live data, and no other volumes of these names."""
 
@@ -96,14 +98,19 @@ class Copies:
         if not asked:
             return
         poll = Poll(node_id=self._me, sets={key: one for key, (_, one) in asked.items()})
-        link, polled_ms = await self._reach(owner), self._boot_ms()
-        reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
+        try:
+            link, polled_ms = await self._reach(owner), self._boot_ms()
+            reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
+        except MeshswarmError as error:
+            for copy, _ in asked.values():
+                copy.unanswered = f"the owner does not answer: {error.message}"
+            raise
         listings: dict[str, Listing] = codec.structure(reply.body, dict[str, Listing], lenient=True)
         for set_id in sorted(listings.keys() & asked.keys()):
             if all(map(is_snapshot_name, (listings[set_id].newest, *listings[set_id].snapshots))):
                 self._promises.heard(set_id)
                 copy = asked[set_id][0]
-                copy.listing, copy.polled_ms = listings[set_id], polled_ms
+                copy.listing, copy.polled_ms, copy.unanswered = listings[set_id], polled_ms, ""
 
     async def work(self, row: VolumeSet) -> ReportStandby | None:
         """Renew the copy. Return the report, unless the row says it already."""
@@ -171,8 +178,9 @@ class Copies:
         state = decide.state_of(row, have, lag_ms)
         if copy.fresh_ms is None and state is CopyState.WHOLE is not known.state:
             state = CopyState.BEHIND  # nobody knows how old the copy is
+        obstacle = copy.obstacle or (copy.unanswered if lag_ms > decide.BEHIND_MS else "")
         report = ReportStandby(
-            id=row.id, node_id=self._me, revision=row.revision, state=state, obstacle=copy.obstacle
+            id=row.id, node_id=self._me, revision=row.revision, state=state, obstacle=obstacle
         )
         if row.takeover and known.offer is None and (snapshot := self._offered(row, have)):
             return evolve(
@@ -182,7 +190,7 @@ class Copies:
                 age_ms=None if copy.fresh_ms is None else lag_ms,
                 silent_ms=self._promises.silent_ms(row.id),
             )
-        is_known = known.state is state and bool(known.obstacle) == bool(copy.obstacle)
+        is_known = known.state is state and bool(known.obstacle) == bool(obstacle)
         return None if is_known else report
 
     def _offered(self, row: VolumeSet, have: frozenset[str]) -> str:

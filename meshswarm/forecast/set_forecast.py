@@ -1,0 +1,146 @@
+"""Stand in for the owners and standbys of volume sets, and say what became of each set.
+
+No data is copied. A copy has the lag that its node has reported, and a node that reports an
+obstacle keeps it.
+"""
+
+from collections.abc import Container, Iterator, Mapping, Sequence
+
+from attrs import evolve
+
+from meshswarm.control.explain.sets import set_changes, switched, under_way
+from meshswarm.features.standby.agent.promises import BINDING_MS
+from meshswarm.forecast.ideal import IdealManagers
+from meshswarm.forecast.outage_log import Meter, OutageLog
+from meshswarm.formats.wording import seconds, span
+from meshswarm.ids import NodeId
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_set import LEASE_S, CopyState, Standby, VolumeSet, snapshot_name
+from meshswarm.store.apply import Applied
+from meshswarm.store.assignments import SetAssignment
+from meshswarm.store.commands import Command
+from meshswarm.store.lookups.volume_sets import sets_of, sorted_sets
+from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby, SetReport
+from meshswarm.store.view import View
+
+COPY_MS = 30_000
+"""How long a copy is assumed to take until it is whole."""
+
+USUAL_LAG_MS = 2_000
+"""The lag of a whole copy whose node was not asked, or has not answered."""
+
+STEP_MS = 500
+"""The time between two reports of a node."""
+
+Lags = Mapping[tuple[str, NodeId], int | None]
+"""The lag of copies by set and node, in milliseconds; None if the node does not know it."""
+
+
+class SimulatedSets:
+    """The work of all running hosts on their sets. It is also each agent's `VolumeSets`."""
+
+    def __init__(
+        self,
+        ideal: IdealManagers,
+        outages: OutageLog,
+        up: Container[NodeId],
+        lags: Lags,
+        now_ms: int,
+    ) -> None:
+        self._ideal, self._outages, self._up, self._lags = ideal, outages, up, lags
+        self._before, self._began_ms = ideal.view, now_ms
+        self._is_looking = False
+        ideal.observers.append(self._entry)
+        self._look_soon()
+
+    def take(self, sets: Sequence[SetAssignment]) -> None:
+        """Do nothing, since the rows are read from the view."""
+
+    def why_wait(self, set_id: str) -> str:
+        """Return why no task may start with the set's volumes now; "" if tasks may start."""
+        row = self._ideal.view.volume_sets.get(set_id)
+        if row is not None and row.is_ready and row.takeover is None:
+            return ""
+        return (row.obstacle if row else "") or "its volumes are being set up"
+
+    def alone_ms(self, set_id: str) -> None:
+        """Return None, since no lease ends in a forecast."""
+
+    def _entry(self, before: View, _: Command, applied: Applied) -> None:
+        if (view := applied.view).volume_sets is not before.volume_sets:
+            for row in sorted_sets(view):
+                for _at, _event, text in set_changes(before, view, row):
+                    self._outages.add("volume", text, service=min(row.services, default=None))
+        self._look_soon()
+
+    def _look_soon(self) -> None:
+        if self._ideal.view.volume_sets and not self._is_looking:
+            self._is_looking = True
+            self._ideal.clock.after(STEP_MS, self._look)
+
+    def _look(self) -> None:
+        self._is_looking = False
+        for row in sorted_sets(self._ideal.view):
+            for report in self._reports(row):
+                if report.node_id in self._up and self._ideal.has_leader:
+                    self._ideal.submit(report)
+            if row.takeover or any(one.state is not CopyState.WHOLE for one in row.standbys):
+                self._look_soon()  # only these wait for time to pass
+
+    def _reports(self, row: VolumeSet) -> Iterator[SetReport]:
+        yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
+        takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
+        users = tasks_using(self._ideal.view, row.owner, row.changes) if row.changes else ()
+        is_free = not row.obstacle and all(t.status.state is not TaskState.RUNNING for t in users)
+        kept = tuple(one.name for one in row.kept)
+        report = ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, kept=kept)
+        if is_free and takeover and takeover.is_stopped and not takeover.snapshot:
+            yield evolve(report, takeover=takeover.number, snapshot=last)
+        elif is_free and not row.is_ready and not row.is_ended:
+            yield report
+        for one in row.standbys:
+            yield from self._of_standby(row, one, last)
+
+    def _of_standby(self, row: VolumeSet, one: Standby, last: str) -> Iterator[ReportStandby]:
+        takeover, now_ms = row.takeover, self._ideal.log_time_ms()
+        whole_ms = max(one.since_ms, self._began_ms) + COPY_MS
+        report = ReportStandby(
+            id=row.id, node_id=one.node_id, revision=row.revision, state=one.state
+        )
+        if takeover and row.is_lost and one.offer is None and one.state is not CopyState.COPYING:
+            usual_ms = USUAL_LAG_MS if one.state is CopyState.WHOLE else None
+            lag_ms = self._lags.get((row.id, one.node_id), usual_ms)
+            silent_ms = now_ms - takeover.last_seen_ms
+            if (row.id, one.node_id) in self._lags and lag_ms is not None:
+                lag_ms -= max(0, self._began_ms - takeover.last_seen_ms)  # it has grown since
+            age_ms = None if lag_ms is None else silent_ms + lag_ms
+            if silent_ms >= BINDING_MS:
+                report = evolve(report, age_ms=age_ms, silent_ms=silent_ms, obstacle=one.obstacle)
+                yield evolve(report, takeover=takeover.number, snapshot=last)
+        elif one.obstacle or row.owner not in self._up or not row.is_ready:
+            return
+        elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
+            yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
+        elif one.state is not CopyState.WHOLE and now_ms >= whole_ms:
+            yield evolve(report, state=CopyState.WHOLE)
+
+    def outcomes(self, service: str, meter: Meter) -> Iterator[str]:
+        """Yield a sentence for each set of the service that has lost its owner or its lease."""
+        view, has_leader = self._ideal.view, self._ideal.has_leader
+        for row in sets_of(view, service):
+            known, switch = self._before.volume_sets.get(row.id), row.last_switch
+            dead = [one.node_id for one in row.standbys if one.node_id not in self._up]
+            if not has_leader and row.owner not in self._up:
+                yield f"no standby takes {row.title} over without a majority of the managers"
+            elif not has_leader and dead:
+                yield (
+                    f"the tasks with {row.title} stop after {seconds(LEASE_S)}, which the table "
+                    f"does not show: they need a leader, or their standby {name_of(view, dead[0])}"
+                )
+            elif row.takeover is not None:
+                yield str(under_way(view, row, row.takeover))
+            elif switch and (known is None or switch != known.last_switch):
+                is_back = meter.short.since_ms is None and meter.short.longest_ms > 0
+                back = f"; the service is back after about {span(meter.short.longest_ms)}"
+                yield switched(view, row, switch) + (back if is_back else "")

@@ -1,0 +1,48 @@
+"""The commands, the metrics and the dashboard ask the nodes for the lag of their copies."""
+
+import asyncio
+
+from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.api.dashboard.models.service_page import service_page
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
+from meshswarm.api.dashboard.models.usage import Usage
+from meshswarm.api.metrics.facts import Facts
+from meshswarm.api.metrics.metric import exposition
+from meshswarm.api.metrics.table import OF_MANAGER
+from meshswarm.model.volume_set import PoolFacts
+from tests.api.test_metrics import parsed
+from tests.support.clusters_shown import LED
+
+
+def test_simulate_says_what_the_present_lag_would_lose(guarded):
+    assert 0 == guarded.run("simulate --kill n1 --for 20s"), guarded.err
+    loss = "t_db: n2 has taken t_data over from n1, with a loss of up to about 2.5 s of writes"
+    assert f"{loss}; the service is back after about" in " ".join(guarded.out.split())
+
+
+def test_events_of_a_service_include_those_of_its_set(guarded):
+    guarded.down = {"n1"}
+    guarded.settle()
+    assert 0 == guarded.run("service events t_db --since 9000d"), guarded.err
+    assert "n2 has taken t_data over from n1" in " ".join(guarded.out.split())
+
+
+def test_node_ls_names_a_low_pool(guarded):
+    guarded.describe("n2", volume_pool=PoolFacts(low_space="the pool has only 1 MiB free"))
+    assert 0 == guarded.run("node ls")
+    assert "the pool has only 1 MiB free" in " ".join(guarded.out.split())
+
+
+def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
+    def shown(limit_s):
+        view = guarded.view
+        facts = Facts("prod", {}, view, view.clock_ms)
+        facts.copies = asyncio.run(copy_statuses(guarded, view, limit_s))
+        scene = Scene(surveyed(view, view.clock_ms), LED, Usage(copies=facts.copies))
+        (fact,) = (one for one in service_page(scene, "t_db").facts if one.name == "Standby")
+        lags = parsed(exposition(OF_MANAGER["Lag of standby copies"], facts).decode())
+        return list(lags.values()), fact.values
+
+    assert ([1.5], ["n2 whole, lag 1.5 s"]) == shown(None)
+    guarded.hanging = {"n2"}
+    assert ([], ["n2 whole, no answer"]) == shown(0)

@@ -1,0 +1,224 @@
+"""`why`, events, alerts, `doctor` and metrics tell the same story about a volume set."""
+
+import math
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cli.doctor.cluster_checks import check_standbys
+from meshswarm.cli.doctor.cluster_facts import ClusterFacts
+from meshswarm.cluster.clients.earlier_clients import earlier_alerts
+from meshswarm.control.explain import sets
+from meshswarm.control.explain.why import why
+from meshswarm.control.standby.standbys import PATIENCE_MS
+from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
+from meshswarm.features.alerts.leader import documents
+from meshswarm.model.alert import AlertKind
+from meshswarm.model.node import NodeRole
+from meshswarm.model.standby_messages import CopyStatus
+from meshswarm.model.volume_set import CopyState, PoolFacts
+from meshswarm.reports.event_history import changes, concerns, past
+from meshswarm.store.persistent_map import Map
+from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet
+from tests.api.test_metrics import has, scraped
+from tests.support.builders import only
+from tests.support.set_world import A, B, SetWorld, owner_report, pooled, standby_report, stateful
+
+
+def said(world):
+    report = why(world.view, world.view.find_service("db"), world.now_ms)
+    return "\n".join([*report.summary, *(slot.message for slot in report.slots)])
+
+
+def alerts(world):
+    """Return the messages of the alerts by their kinds, and store them as the leader does."""
+    found = firing(only(world.view, frozenset(TABLES)), world.now_ms)
+    world.view = evolve(world.view, alerts=Map({one.key: one for one in found}))
+    assert not any(one.cause for one in found)
+    return {one.kind.value: one.message for one in found if one.kind is not AlertKind.NODE_LOST}
+
+
+def doctor(world, **facts):
+    view = only(world.view, frozenset(sets.TABLES))
+    known = ClusterFacts(answers=(), client_version="", view=view, now_ms=world.now_ms, **facts)
+    return [(one.level.value, one.what, one.hint) for one in check_standbys(known)]
+
+
+def events(before, world):
+    return {e.event: e.message for e in changes(before, world.view) if e.kind == "volume"}
+
+
+def lost(*others):
+    world = SetWorld.with_db()
+    for node in (A, *others):
+        world.kill(node)
+    world.wait(15_000)
+    return world
+
+
+def pair():
+    world = SetWorld(A, B)
+    world.deploy(stateful("db", "data"))
+    return world
+
+
+def describe(world, node, **facts):
+    row = world.view.nodes[node.id]
+    row = evolve(row, description=evolve(row.description, **facts))
+    world.view = evolve(world.view, nodes=world.view.nodes.set(row.id, row))
+
+
+def test_a_whole_copy_is_named_with_its_lag_and_is_no_trouble():
+    world = SetWorld.with_db()
+    assert ("1 of 1 tasks of db run and are healthy", {}) == (said(world), alerts(world))
+    copies = {(world.row.id, B.id): CopyStatus(lag_ms=1_500)}
+    assert [("ok", "data is on a; standby: b whole, lag 1.5 s", "")] == doctor(world, copies=copies)
+    expected = {"standby_info b whole data": 1, "takeover_last_lost_seconds data": None}
+    has(scraped(world.view), expected | {"standby_copies_whole data": 1})
+
+
+def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
+    world = SetWorld.with_db()
+    before = world.view
+    world.kill(A)
+    world.wait(3_000)
+    assert "if it stays silent, the standby on b takes over" in said(world)
+    world.wait(3_000)
+    assert "b takes over once it has offered its copy" in said(world)
+    assert "after about 13 s of silence" in said(world)
+    assert not any(word in said(world) for word in ("grace", "forget", "when the node returns"))
+    assert (["takeover begun"], {}) == (list(events(before, world)), alerts(world))
+
+
+def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent():
+    world = lost()
+    before, loss = world.view, "b has taken data over from a, with a loss of up to about 3 s"
+    world.offer(B, age_ms=2_000)
+    assert f"{loss} of writes; a keeps them aside when it returns: meshswarm volume" in said(world)
+    assert loss in events(before, world)["taken over"]
+    (event,) = (one for one in past(world.view) if one.event == "taken over")
+    assert concerns(event, world.view.find_service("db"))
+    assert loss in alerts(world)["writes_lost"]
+    assert ["warning", "ok"] == [level for level, _, _ in doctor(world)]
+    has(scraped(world.view), {"takeover_last_lost_seconds data": 3, "takeover_running data": 0})
+    world.now_ms += sets.LOSS_ALERT_MS
+    assert ({}, 1, True) == (alerts(world), len(doctor(world)), loss in said(world))
+    world.now_ms += sets.LOSS_TOLD_MS
+    assert loss not in said(world)
+
+
+@pytest.mark.parametrize(("age_ms", "words"), [(94_000, "about 95 s"), (None, "unknown amount")])
+def test_an_old_copy_waits_for_a_person_who_is_not_told_to_give_data_up(age_ms, words):
+    world = lost()
+    before = world.view
+    world.offer(B, age_ms=age_ms)
+    waits = events(before, world)["takeover waits"]
+    for text in (said(world), alerts(world)["takeover_waits"], waits):
+        assert words in text
+        assert "meshswarm volume takeover data" in text
+        assert "forget" not in text
+    assert ("error", "meshswarm volume takeover data") == doctor(world)[0][::2]
+    world.do(AcceptLoss(id=world.row.id, takeover=1))
+    assert ["writes_lost"] == list(alerts(world))
+    assert (age_ms is None) == math.isnan(scraped(world.view)["takeover_last_lost_seconds data"])
+
+
+def test_a_takeover_whose_copy_is_down_too_waits():
+    world = SetWorld.with_db()
+    for node in (B, A):
+        world.kill(node)
+        world.wait(15_000)
+    assert "the copy on b, which is down too" in alerts(world)["takeover_waits"]
+
+
+def test_an_owner_that_returns_cancels_the_takeover():
+    world = lost()
+    before = world.view
+    world.revive(A)
+    world.wait(1_000)
+    assert {"takeover cancelled": "data stays on a"} == events(before, world)
+
+
+def test_a_reboot_is_no_missing_standby_but_a_long_absence_is():
+    world = pair()
+    world.kill(B)
+    world.wait(PATIENCE_MS - 1_000)
+    assert ({}, True) == (alerts(world), "the standby of data on b is down" in said(world))
+    world.wait(10_000)
+    assert "data has no standby" in alerts(world)["standby_missing"]
+    world.revive(B)
+    world.wait(1_000)
+    assert {} == alerts(world)
+
+
+def test_a_first_copy_is_an_alert_only_from_an_obstacle_until_it_is_whole():
+    world = SetWorld(A, B)
+    world.slow.add(B.id)
+    world.deploy(stateful("db", "data"))
+    world.now_ms += 3_600_000
+    assert ({}, True) == (alerts(world), "cannot take over yet" in said(world))
+    before = world.view
+    world.do(standby_report(world.row, B.id, CopyState.COPYING, obstacle="the pool is full"))
+    stuck = "the copy of data on b is stuck: the pool is full"
+    assert ({"standby_behind": stuck}, [stuck]) == (
+        alerts(world),
+        [*events(before, world).values()],
+    )
+    world.do(standby_report(world.row, B.id, CopyState.COPYING))
+    assert ["standby_behind"] == list(alerts(world))
+    world.do(standby_report(world.row, B.id))
+    assert ({}, ["copy whole"]) == (alerts(world), list(events(before, world)))
+
+
+def test_a_copy_may_be_behind_for_a_minute():
+    world = pair()
+    before = world.view
+    world.do(standby_report(world.row, B.id, CopyState.BEHIND))
+    assert ({}, ["copy behind"]) == (alerts(world), list(events(before, world)))
+    world.now_ms += sets.CATCH_UP_MS
+    assert {"standby_behind": "the copy of data on b is behind"} == alerts(world)
+
+
+def test_a_move_says_its_steps_and_its_failure():
+    world = pair()
+    before = world.view
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    assert "data moves from a to b once b has the last writes" in said(world)
+    assert ["move begun"] == list(events(before, world))
+    before = world.view
+    world.wait(200_000)
+    assert ["move failed"] == list(events(before, world))
+    assert "since its move failed: it did not end within" in said(world)
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.take_last_snapshot()
+    world.offer(B)
+    assert "b has taken data over from a, without loss" == events(before, world)["moved"]
+    assert {} == alerts(world)
+
+
+def test_volumes_that_cannot_form_a_set_lack_their_standby():
+    world = SetWorld(pooled("a", "the kernel has no btrfs"))
+    world.deploy(stateful("db", "data"))
+    text = "data cannot get a standby, because a has no volume pool (the kernel has no btrfs)"
+    assert text in said(world)
+    assert text in alerts(world)["standby_missing"]
+    assert [("warning", text, sets.HELP)] == doctor(world)
+
+
+def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
+    world = pair()
+    world.do(owner_report(world.row, obstacle="data is gone"))
+    describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
+    assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
+    assert ["error", "warning", "warning"] == [level for level, _, _ in doctor(world)]
+    assert "a cannot set up data: data is gone" in said(world)
+    assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
+    assert 0 == len(earlier_alerts(world.view).alerts)
+    describe(world, A, meshswarm_version="0.3.0")
+    old = evolve(world.view.nodes[A.id], role=NodeRole.MANAGER)
+    view = evolve(world.view, nodes=world.view.nodes.set(A.id, old), alerts=Map())
+    assert [] == alert_changes(view, world.now_ms)
+
+
+def test_each_kind_of_alert_has_its_words():
+    assert set(AlertKind) == documents._HINTS.keys() == documents._ENDS.keys()

@@ -1,0 +1,91 @@
+"""Forecasts get through volume sets, and say what a takeover would lose."""
+
+import pytest
+
+from meshswarm.forecast.forecast import Managers, Question, forecast_with_view
+from meshswarm.model.node import Availability
+from meshswarm.model.volume_set import CopyState
+from meshswarm.store.commands import PutService, UpdateNode
+from tests.support.set_world import A, B, C, SetWorld, stateful
+
+
+def foreseen(world, **asked):
+    found, end = forecast_with_view(world.view, Question(span_ms=90_000, **asked), world.now_ms)
+    (db,) = found.services
+    return db, found, end
+
+
+def test_a_standby_takes_over_with_its_present_lag():
+    world = SetWorld.with_db()
+    db, found, end = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): 7_000})
+    assert db.standby[0].startswith("b has taken data over from a, with a loss of up to about 8 s")
+    assert "the service is back after about 1" in db.standby[0]
+    assert (1, "b") == (db.serving, db.moved[0].to_node)
+    assert 12_500 < db.longest_outage_ms < 17_000
+    assert "the copy of data on c is whole" in [one.message for one in found.timeline]
+    assert B.id == end.volume_sets[world.row.id].owner
+
+
+@pytest.mark.parametrize("lag_ms", [90_000, None])
+def test_an_old_copy_would_wait_for_a_person(lag_ms):
+    world = SetWorld.with_db()
+    db, _, _ = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): lag_ms})
+    assert db.is_out
+    assert db.standby[0].endswith("meshswarm volume takeover data")
+
+
+def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():
+    world = SetWorld.with_db()
+    world.kill(A)
+    world.wait(8_000)
+    db, _, _ = foreseen(world, lags={(world.row.id, B.id): 10_000})
+    assert 1 == db.serving
+    assert "a loss of up to about 3 s" in db.standby[0]
+
+
+def test_a_first_copy_saves_nothing():
+    world = SetWorld()
+    world.slow.add(B.id)
+    world.deploy(stateful("db", "data"))
+    db, _, _ = foreseen(world, killed=(A.id,))
+    assert db.is_out
+    assert "no standby has a whole copy" in db.standby[0]
+
+
+def test_a_lost_standby_harms_nothing_while_a_manager_leads():
+    db, _, _ = foreseen(SetWorld.with_db(), killed=(B.id,))
+    assert (0, ()) == (db.longest_outage_ms, db.standby)
+
+
+@pytest.mark.parametrize(("dead", "words"), [(A, "no standby takes"), (B, "stop after 10 s")])
+def test_the_loss_of_the_majority_is_told(dead, words):
+    managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
+    db, _, _ = foreseen(SetWorld.with_db(), killed=(dead.id, C.id), managers=managers)
+    assert words in db.standby[0]
+
+
+def test_an_owner_that_also_leads_is_replaced_after_the_election():
+    managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
+    db, _, _ = foreseen(SetWorld.with_db(), killed=(A.id,), managers=managers)
+    assert "a loss of up to about 3 s" in db.standby[0]
+    assert 14_500 < db.longest_outage_ms < 20_000
+
+
+def test_a_drain_moves_the_set_without_loss():
+    drain = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
+    db, _, _ = foreseen(SetWorld.with_db(), commands=(drain,))
+    assert db.standby[0].startswith("b has taken data over from a, without loss; the service is")
+    assert 1 == db.serving
+    assert db.longest_outage_ms < 5_000
+
+
+@pytest.mark.parametrize("before", [None, "plain", "standby"])
+def test_a_deploy_begins_and_ends_a_standby(before):
+    world, plain, kept = SetWorld(), stateful("db", "data", standby=None), stateful("db", "data")
+    world.deploy(*{None: [], "plain": [plain], "standby": [kept]}[before])
+    db, _, end = foreseen(
+        world, commands=(PutService(spec=plain if before == "standby" else kept),)
+    )
+    assert (1, ()) == (db.serving, db.down)
+    copies = [one.state for row in end.volume_sets.values() for one in row.standbys]
+    assert ([] if before == "standby" else [CopyState.WHOLE]) == copies
