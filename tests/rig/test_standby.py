@@ -1,7 +1,9 @@
 """Volumes with a standby on three hosts: their data follows the service wherever it starts."""
 
+import tarfile
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -159,3 +161,23 @@ def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Sce
     filter_all("-D", "udp")
     filter_all("-D", "tcp")
     eventually(lambda: len(hosts.running("t_db")) == 1)
+
+
+def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_aside(
+    scene: Scene, tmp_path: Path
+) -> None:
+    cli = scene.cli
+    scene.deploy("new", standby=True)
+    owner, _ = scene.protected()
+    scene.shell("echo before > /new/file")
+    cli.deploy(DB.replace("VOLUMES", "new:/new").replace("STANDBY", "true").replace("1000", "999"))
+    scene.shell("echo after > /new/file")
+    cli.run("stack", "rollback", "t", "--with-data", "--yes")
+    assert "before" == scene.shell("cat /new/file")
+
+    aside = cli.rows("volume", "aside", "ls", "--filter", f"node={owner}")[0]
+    cli.run("volume", "aside", "save", aside["name"], str(tmp_path / "new.tar"))
+    with tarfile.open(tmp_path / "new.tar") as archive:
+        assert [b"after\n"] == [archive.extractfile(one).read() for one in archive if one.isfile()]
+    cli.run("volume", "aside", "rm", aside["name"], "--yes")
+    assert aside not in cli.rows("volume", "aside", "ls")
