@@ -6,7 +6,6 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import assert_never
 
 from attrs import evolve
 
@@ -21,8 +20,8 @@ from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.probes.runner import ProbeRunner
 from meshswarm.agent.reporter import Reporter
+from meshswarm.agent.runtime_choice import make_runtimes
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, root_of
 from meshswarm.agent.saved.epoch_file import EpochFile
 from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
@@ -293,48 +292,3 @@ class Agent:
 
 def _engine_of(settings: AgentSettings) -> str:
     return settings.docker_host or os.environ.get("DOCKER_HOST", "")
-
-
-def make_runtimes(
-    settings: AgentSettings,
-    identity: AgentIdentity,
-    data_dir: Path,
-    files: FilesRoot,
-    keys: StateKeys,
-) -> tuple[Runtime, ...]:
-    """Return the runtimes that the settings name. Docker's library is loaded only if one of them
-    needs it."""
-    made: list[Runtime] = []
-    for kind in settings.runtimes:
-        match kind:
-            case RuntimeKind.PROCESS:
-                made.append(
-                    ProcessRuntime(
-                        root_of(data_dir),
-                        cluster_id=identity.cluster_id,
-                        node_id=identity.node_id,
-                        node_name=identity.name,
-                        log_bytes=settings.log_bytes_max,
-                        files=files,
-                        keys=keys,
-                    )
-                )
-            case RuntimeKind.DOCKER:
-                from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-
-                made.append(
-                    DockerRuntime(
-                        cluster_id=identity.cluster_id,
-                        node_id=identity.node_id,
-                        node_name=identity.name,
-                        host=settings.docker_host,
-                        forbidden=settings.forbid,
-                        folders_file=data_dir / "folders.json",
-                        parallel=settings.max_parallel_starts,
-                        log_bytes=settings.log_bytes_max,
-                        files=files,
-                    )
-                )
-            case _:
-                assert_never(kind)
-    return tuple(made)

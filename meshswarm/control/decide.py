@@ -1,6 +1,6 @@
 """Make one pass of the control loop. The package's docstring gives the order of its steps."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable
 
 from attrs import evolve, frozen
 
@@ -13,23 +13,18 @@ from meshswarm.control.nodes.states import judge
 from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
-from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.schedule import explain_waiting, place
-from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.services.reaper import reap
 from meshswarm.control.services.reconcile import reconcile
 from meshswarm.control.stack_revisions import settle_revisions
 from meshswarm.control.standby.shapes import shape_sets
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, sets_rest
-from meshswarm.control.ties.groups import groups_in
-from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten, was_forgotten
+from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
+from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfers import drive_transfers
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.host_data import TOGETHER
-from meshswarm.model.rollout import RolloutReason
-from meshswarm.model.service import Service
 from meshswarm.store.commands import SetNodeState, Simple
 from meshswarm.store.view import Key, Table, View
 
@@ -130,7 +125,7 @@ def _decided(
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)
     # The nodes' free resources are final only now.
-    waiting = _services_waiting(state.view)
+    waiting = services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])
     if not sets_rest(state):
         shape_sets(state)  # again, for the tasks that have just got a node
@@ -164,10 +159,10 @@ def _settle_by_rank(state: PassState, visited: list[ServiceId]) -> list[ServiceI
     """
     while True:
         before = len(state.commands)
-        outranking = _services_promised(state.view)
+        outranking = services_promised(state.view)
         displaced, state.disturbed = state.disturbed, set()
-        _each(_settle, state, _in_turn(state.view, displaced | outranking))
-        visited = _in_turn(state.view, {*visited, *displaced, *outranking})
+        _each(_settle, state, in_turn(state.view, displaced | outranking))
+        visited = in_turn(state.view, {*visited, *displaced, *outranking})
         if state.is_full or (len(state.commands) == before and not displaced):
             return visited
 
@@ -180,147 +175,6 @@ def _settle(state: PassState, service_id: ServiceId) -> None:
         reap(state, service_id)
         if len(state.commands) == before:
             return
-
-
-def services_to_visit(view: View, changed: frozenset[Key] | None) -> list[ServiceId]:
-    """Return the services that a change may concern, by priority, then id.
-
-    `changed` None means all services, removed ones too. Services for which other tasks make way are
-    always included: otherwise a less important task could take the freed resources.
-    """
-    found = _services_promised(view)
-    if changed is None:
-        found |= {*view.services, *view.tasks_by_service}
-    else:
-        found |= _services_touched(view, changed)
-    return _in_turn(view, found)
-
-
-def _in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
-    """Sort services by priority, the highest first, then by id."""
-    return sorted(service_ids, key=lambda service_id: (-_priority(view, service_id), service_id))
-
-
-def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
-    """Return the services that the changed rows may concern."""
-    found: set[ServiceId] = set()
-    placed: set[str] = set()
-    may_fit = claims_change = False
-    ranking = _ranking(view)
-    for table, key in changed:
-        match table:
-            case Table.SERVICES | Table.ROLLOUTS | Table.RUNS:
-                found.add(ServiceId(key))
-                claims_change |= ServiceId(key) in ranking or ServiceId(key) not in view.services
-            case Table.TASKS:
-                task = view.tasks.get(TaskId(key))
-                if task is not None:
-                    found.add(task.service_id)
-                    may_fit |= task.status.state.is_terminal
-                    placed.add(task.service_name)
-            case Table.NODES:
-                rows = view.tasks_by_node.get(NodeId(key), ())
-                found |= {view.tasks[task_id].service_id for task_id in rows}
-                may_fit = True
-            case Table.HELD_VOLUMES:
-                may_fit |= was_forgotten(view, key)
-            case Table.VOLUME_TRANSFERS:
-                transfer = view.volume_transfers.get(key)
-                may_fit |= transfer is None or not transfer.phase.is_open
-    found |= _services_ordered_by(view, found, placed) | _services_stalled(view)
-    may_fit |= _moves_groups(view, changed, placed)
-    may_fit |= any(table is Table.VOLUME_SETS for table, _ in changed)
-    waiting = _services_waiting(view)
-    if may_fit or claims_change:
-        found |= waiting | _services_staying(view)
-    if may_fit:
-        found |= {s.id for s in view.services.values() if _has_no_choice(s)}
-    return found | {
-        service_id for service_id in waiting - found if _company_of(view, service_id) & placed
-    }
-
-
-def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:
-    """Return whether the change may give a group of tied services another node, or end a tie."""
-    if not view.unplaced and not view.leaving and not drained_nodes(view):
-        return False
-    if groups := groups_in(view):
-        tables = (Table.HELD_VOLUMES, Table.SERVICES, Table.JOBS)
-        return any(table in tables for table, _ in changed) or not groups.keys().isdisjoint(placed)
-    rows = (view.services.get(ServiceId(key)) for table, key in changed if table is Table.SERVICES)
-    return any(row is not None and TOGETHER in row.spec.labels for row in rows)
-
-
-def _has_no_choice(service: Service) -> bool:
-    """Return whether the node of each slot is fixed, so that no task waits for a node."""
-    return service.spec.mode.is_global or service.spec.task.anchor_service is not None
-
-
-def _services_ordered_by(
-    view: View, touched: Collection[ServiceId], names: Collection[str]
-) -> set[ServiceId]:
-    """Return the services that depend on one of these: they may be able to start now."""
-    rows = [view.services[service_id] for service_id in touched if service_id in view.services]
-    found: set[ServiceId] = set()
-    for name in {*names, *(row.spec.name for row in rows)}:
-        found |= set(view.dependents.get(name, ()))
-    return found
-
-
-def _services_stalled(view: View) -> set[ServiceId]:
-    """Return the services whose rollouts have paused without progress. Any change may help them."""
-    stalled = (row for row in view.rollouts.values() if row.reason is RolloutReason.NO_PROGRESS)
-    return {row.service_id for row in stalled if row.phase.is_paused}
-
-
-def _services_staying(view: View) -> set[ServiceId]:
-    """Return the services with live tasks that are to leave their nodes.
-
-    Those tasks may have stayed because no other node took them.
-    """
-    on_drained = (task for node_id in drained_nodes(view) for task in view.tasks_on(node_id))
-    return {task.service_id for task in on_drained if task.is_live} | set(view.leaving)
-
-
-def _company_of(view: View, service_id: ServiceId) -> set[str]:
-    """Return the services that must have a task on the node of each task of this service.
-
-    The affinities of the service's followers count too, since they run on the same node.
-    """
-    service = view.services.get(service_id)
-    if service is None:
-        return set()
-    spec = with_followers(view, service.spec.name, service.spec.task)
-    rules = spec.placement.affinities
-    return {rule.service for rule in rules if rule.is_required and not rule.is_apart}
-
-
-def _priority(view: View, service_id: ServiceId) -> int:
-    service = view.services.get(service_id)
-    return service.spec.priority if service else 0
-
-
-def _services_promised(view: View) -> set[ServiceId]:
-    """Return the services for which others may have to make way.
-
-    They outrank another service and have a waiting task. Global services and followers always
-    count, since they create no task before its node has free resources.
-    """
-    ranking = _ranking(view)
-    waiting = _services_waiting(view) if ranking else set()
-    return {i for i in ranking if i in waiting or _has_no_choice(view.services[i])}
-
-
-def _ranking(view: View) -> set[ServiceId]:
-    """Return the services that outrank another one."""
-    services = view.services.values()
-    least = min((service.spec.priority for service in services), default=0)
-    return {service.id for service in services if service.spec.priority > least}
-
-
-def _services_waiting(view: View) -> set[ServiceId]:
-    """Return the services with a task that has no node."""
-    return set(view.unplaced)
 
 
 def _cause(view: View, state: PassState) -> str:

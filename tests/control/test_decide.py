@@ -3,9 +3,9 @@
 import pytest
 
 from meshswarm.control import decide as decide_module
-from meshswarm.control.decide import services_to_visit
 from meshswarm.control.pass_state import MAX_COMMANDS, PassState
 from meshswarm.control.services.reconcile import reconcile
+from meshswarm.control.visits import services_to_visit
 from meshswarm.ids import ServiceId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import TaskState
