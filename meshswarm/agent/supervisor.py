@@ -128,6 +128,7 @@ class Supervisor:
         self._disk = calls("agent memory", 1)
         self._attended: dict[TaskId, Attended] = {}
         self._answered: set[RuntimeKind] = set()
+        self._unread = set(runtimes)
         self._silences: dict[RuntimeKind, Silence] = {}
         self._changed = asyncio.Event()
         self._group: asyncio.TaskGroup | None = None
@@ -159,6 +160,10 @@ class Supervisor:
         """Let the tasks with `stop_after` decide again, since their volume sets have changed."""
         for task_id in sorted(self._slots.leased):
             self.nudge(task_id)
+
+    def knows_runtimes(self) -> bool:
+        """Return whether each task that the runtimes had at the start has a record."""
+        return not self._unread
 
     def entry_records(self) -> Records:
         """Return the records of the HTTP entry's tasks."""
@@ -456,6 +461,7 @@ class Supervisor:
             await self._turns.next()
             self._look(runtime.kind, held.task_id)
         await self._look_at_all(runtime.kind)
+        self._unread.discard(runtime.kind)
 
     async def _keep_memory(self) -> None:
         while True:

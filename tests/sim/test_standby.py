@@ -48,3 +48,8 @@ def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, mistake: Mistake) -
 def test_every_mistake_has_its_bite() -> None:
     made = vars(standbys).values()
     assert {one for one in made if getattr(one, "__module__", "") == standbys.__name__} == {*BITES}
+
+
+@pytest.mark.slow
+def test_a_node_that_restarts_just_as_it_is_replaced_keeps_its_task_fenced() -> None:
+    assert None is run(193, safety_ms=TROUBLE_MS).violation

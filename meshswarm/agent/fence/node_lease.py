@@ -55,6 +55,7 @@ class NodeLease:
         self._renewals = Renewals(
             fence, supervisor.records, self._boot_ms, renewed_ms, warn, supervisor.nudge, self._save
         )
+        self._renewals.knows_runtimes = supervisor.knows_runtimes
         return self._renewals
 
     async def keep_saved(self, has_leases: Callable[[], bool]) -> None:

@@ -79,6 +79,9 @@ class Renewals:
         self._renewed_ms, self._warn, self._nudge, self._save = renewed_ms, warn, nudge, save
         self._known = {key for key, record in records.items() if record.stop_after_s is not None}
         """The tasks that have a lease, or that the fence has yet to release."""
+        self._inherited = frozenset(self._known)
+        self.knows_runtimes: Callable[[], bool] = lambda: True
+        """Until this is true, a task of an earlier process may run although it has no record."""
         self._is_due, self._turn = asyncio.Event(), asyncio.Lock()
         self._pause_s, self._failure = ROUND_S, ""
 
@@ -127,6 +130,8 @@ class Renewals:
                 if (task := leased_of(one, self._renewed_ms(one))) is not None
             ]
             released = self._known - {one.task_id for one in records if self._is_kept(one)}
+            if not self.knows_runtimes():
+                released -= self._inherited
             self._pause_s = _pause_s(task.until_ms - self._boot_ms() for task in tasks)
             try:
                 obstacles |= await self._fence.hold(tasks, sorted(released))

@@ -158,3 +158,16 @@ async def test_without_a_watchdog_only_a_task_of_a_volume_set_does_not_start() -
     assert 1 == notes.saves
     with pytest.raises(RuntimeFailure, match="the watchdog does not work"):
         await notes.renewals.before_start(running("s1"))
+
+
+async def test_a_restarted_agent_releases_no_task_before_its_engine_has_answered() -> None:
+    """The managers have removed the task, but its container still runs behind the fence."""
+    notes = Notes(running("set"))
+    await notes.renewals.renew()
+    notes.renewals.knows_runtimes = lambda: False
+    notes.records.clear()
+    await notes.renewals.renew()
+    assert [T1] == list(notes.held)
+    notes.renewals.knows_runtimes = lambda: True
+    await notes.renewals.renew()
+    assert [] == list(notes.held)
