@@ -111,12 +111,12 @@ def stated_loss_s(db: Database) -> float:
     return switch.lost_ms / 1_000
 
 
-def check_loss(lost: list[Write], safe: Write, stated_s: float) -> None:
+def check_loss(lost: list[Write], safe: Write, allowed_s: float) -> None:
     """Check that the lost writes came after one that was copied, and within the stated time."""
     span_s = lost[-1].sent_s - lost[0].confirmed_s if lost else 0
-    log.info("lost=%d writes in %.1fs stated=%.1fs", len(lost), span_s, stated_s)
+    log.info("lost=%d writes in %.1fs allowed=%.1fs", len(lost), span_s, allowed_s)
     assert [] == [one for one in lost if one.number <= safe.number]
-    assert span_s <= stated_s
+    assert span_s <= allowed_s
 
 
 def runs_on(db: Database) -> list[str]:
@@ -181,6 +181,24 @@ def test_the_data_survives_power_cuts_of_both_hosts_in_turn(db: Database) -> Non
     for gone, (safe, stated_s) in zip(lost, turns, strict=True):
         check_loss(gone, safe, stated_s)
     assert [] == later
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("dark_s", [0, 0.7 * LEASE_S])
+def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s: float) -> None:
+    primary, _, third = db.protected()
+    with db.writer(third).writing() as writer:
+        safe = db.copied(more_writes(writer))
+        db.cut_power(primary)
+        watch_for(dark_s)
+        db.power_on()
+        next_server(writer, safe)
+        owner, _, _ = db.protected()
+        db.copied(more_writes(writer))
+    lost, later = missing(db, writer)
+    if lost or owner != primary:
+        check_loss(lost, safe, stated_loss_s(db))
+    assert ([], [owner]) == (later, runs_on(db))
 
 
 # --- a primary that lives on ----------------------------------------------------------------------
