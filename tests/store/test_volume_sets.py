@@ -3,11 +3,15 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.control.nodes.forgotten_nodes import forgettable
 from meshswarm.errors import Conflict
 from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.model.node import NodeRole
 from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
+from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
-from meshswarm.store.commands import Command
+from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.handlers.volume_sets import KEPT_RELEASES, MAX_KEPT
 from meshswarm.store.topics.volume_sets import (
     AcceptLoss,
@@ -20,7 +24,17 @@ from meshswarm.store.topics.volume_sets import (
     SetStandbys,
     SwitchOwner,
 )
-from tests.support.set_world import A, B, C, SetWorld, owner_report, standby_report, stateful
+from meshswarm.store.topics.volume_transfers import BeginTransfer
+from tests.support.set_world import (
+    A,
+    B,
+    C,
+    SetWorld,
+    owner_report,
+    pooled,
+    standby_report,
+    stateful,
+)
 
 
 def _refuses(world: SetWorld, command: Command) -> bool:
@@ -170,3 +184,42 @@ def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_set
     assert change is not None
     (free,) = (one for one in change.upserts if one.task.is_live)
     assert ("", None) == (free.volume_set, free.spec.stop_after_s)
+
+
+def _restore(on: NodeId, replaces: NodeId | None = None) -> BeginTransfer:
+    kind = TransferKind.RESTORE
+    return BeginTransfer(
+        id="0123456789ab", kind=kind, names=("data",), source=on, target=on, replaces=replaces
+    )
+
+
+def test_a_backup_is_restored_neither_beside_a_lost_set_nor_during_a_takeover() -> None:
+    world = SetWorld.with_db()
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    assert _refuses(world, _restore(A.id))
+    for lost in (A, B):
+        world.kill(lost)
+    world.wait(60_000)
+    error = world.propose(_restore(C.id, replaces=A.id)).error
+    assert error is not None
+    assert "meshswarm volume forget data --node a --force" == error.hint
+
+
+def test_a_set_stays_as_it_is_while_a_backup_is_restored_into_it() -> None:
+    world = SetWorld.with_db()
+    world.do(KeepSnapshot(id=world.row.id))
+    world.do(_restore(A.id))
+    assert _refuses(world, RestoreSnapshot(id=world.row.id, name=world.row.kept[0].name))
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    world.deploy(stateful("db", "data", standby=None))
+    assert (None, ("data",)) == (world.row.takeover, world.row.names)
+
+
+def test_a_dead_worker_with_the_set_of_a_removed_service_is_not_forgotten() -> None:
+    world = SetWorld(pooled("a", role=NodeRole.WORKER))
+    world.deploy(stateful("db", "data"))
+    world.do(RemoveService(service_id=world.view.service_ids["db"]))
+    world.kill(A)
+    world.wait(60_000)
+    assert world.row.is_lost
+    assert [] == list(forgettable(world.view, 1, world.now_ms))

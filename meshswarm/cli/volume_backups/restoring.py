@@ -27,6 +27,7 @@ from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.volume_backup import Upload
 from meshswarm.model.volume_transfer import TransferKind
+from meshswarm.store.lookups.set_prospects import check_restore
 from meshswarm.store.lookups.volume_backups import holders, is_lost, node_with
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on
@@ -66,6 +67,7 @@ def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeI
         raise Conflict(
             f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"
         )
+    check_restore(view, volume, target)
     if not held or target in held:
         return target, None
     lost = [one for one in held if is_lost(view, one)]

@@ -29,6 +29,7 @@ TABLES = (
     Table.NODES,
     Table.SERVICES,
     Table.REVISIONS,
+    Table.VOLUME_SETS,
     Table.TASKS,
     Table.HELD_VOLUMES,
     Table.VOLUME_TRANSFERS,

@@ -10,9 +10,14 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.model.volume_set import Change, VolumeSet
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES, is_switching
-from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
-from meshswarm.store.lookups.volume_transfers import mounted_on, tasks_using, transfer_using
+from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.lookups.volume_sets import is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_transfers import (
+    is_being_restored,
+    mounted_on,
+    tasks_using,
+    transfer_using,
+)
 from meshswarm.store.lookups.volumes import places_of, slot_of
 from meshswarm.store.topics.volume_sets import ShapeSet
 from meshswarm.store.view import View
@@ -98,7 +103,7 @@ def _reshape(state: PassState, row: VolumeSet, wishes: Wishes) -> None:
     own = [one for one in wishes.sets if not one.names.isdisjoint(row.volumes)]
     names = {name for one in own for name in one.names}
     changes: dict[str, Change] = {}
-    if not is_switching(row):
+    if not is_switching(row) and not is_being_restored(state.view, row):
         new = names - sets_by_volume(state.view).keys()
         new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         if len(new | row.volumes) <= MAX_VOLUMES:

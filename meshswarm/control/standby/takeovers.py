@@ -26,7 +26,12 @@ from meshswarm.model.volume_set import (
     order_of,
 )
 from meshswarm.store.lookups.volume_sets import members_of
-from meshswarm.store.lookups.volume_transfers import name_of, tasks_beside, tasks_using
+from meshswarm.store.lookups.volume_transfers import (
+    is_being_restored,
+    name_of,
+    tasks_beside,
+    tasks_using,
+)
 from meshswarm.store.topics.volume_sets import (
     BeginTakeover,
     CancelTakeover,
@@ -164,9 +169,10 @@ def _plan(state: PassState, row: VolumeSet) -> None:
 
 
 def target_of(view: View, row: VolumeSet) -> NodeId | None:
-    """Return the standby to which the set can move now. A job's run may finish first."""
+    """Return the standby to which the set can move now. Jobs and restores finish first."""
     users = tasks_using(view, row.owner, row.volumes)
-    if not row.is_ready or any(task.service_id in view.runs for task in users):
+    has_job = any(task.service_id in view.runs for task in users)
+    if not row.is_ready or has_job or is_being_restored(view, row):
         return None
     is_able = can_run(members_of(view, row))
     whole = (view.nodes.get(one.node_id) for one in row.standbys if one.state is CopyState.WHOLE)

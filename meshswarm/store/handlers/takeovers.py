@@ -31,7 +31,7 @@ from meshswarm.store.handlers.volume_sets import (
 )
 from meshswarm.store.handlers.volume_transfers import rebind
 from meshswarm.store.lookups.volume_sets import find_set
-from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.topics.volume_sets import (
     AcceptLoss,
     BeginTakeover,
@@ -77,6 +77,8 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     owner = view.nodes.get(row.owner)
     if row.takeover is not None or not row.is_ready or not kept.is_taken:
         raise Conflict(f"{row.title} is being moved, set up or saved", hint="meshswarm volume ls")
+    if is_being_restored(view, row):
+        raise Conflict(f"a backup of {row.title} is being restored", hint="meshswarm volume moves")
     if owner is None or owner.state is NodeState.DOWN:
         raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
     if missing := sorted(set(row.names) - set(kept.names)):

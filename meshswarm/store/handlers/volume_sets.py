@@ -20,7 +20,7 @@ from meshswarm.model.volume_set import (
     VolumeSet,
     is_snapshot_name,
 )
-from meshswarm.store.lookups.volume_sets import find_set, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_sets import find_set, is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volume_sets import (
     DropSnapshot,
@@ -106,11 +106,6 @@ def _check_shape(view: View, row: VolumeSet | None, command: ShapeSet) -> None:
         raise Conflict(f"{name_of(view, command.node_id)} does not own {row.title}")
     if row is not None and command.changes and is_switching(row):
         raise Conflict(f"a takeover of {row.title} is under way")
-
-
-def is_switching(row: VolumeSet) -> bool:
-    """Return whether a takeover is under way, or the new owner has yet to set up its data."""
-    return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
 
 
 def _changed(view: View, row: VolumeSet, changes: Mapping[str, Change]) -> VolumeSet:

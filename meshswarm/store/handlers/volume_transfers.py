@@ -15,6 +15,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.set_prospects import check_restore
 from meshswarm.store.lookups.volume_sets import sets_by_volume
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
@@ -120,6 +121,8 @@ def _check_users(view: View, command: BeginTransfer) -> None:
     in_sets = [name for name in command.names if name in sets_by_volume(view)]
     if in_sets and command.kind is TransferKind.MOVE:
         raise Conflict(f"{in_sets[0]} has a standby, and moves only together with its set")
+    for name in in_sets:
+        check_restore(view, name, command.target)
     if command.kind is TransferKind.MOVE:
         there = [row.key for row in bound_by(view, command.target, set(command.names))]
         there += [task.name for task in tasks_using(view, command.target, command.names)]

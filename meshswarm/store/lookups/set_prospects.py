@@ -4,11 +4,12 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.volume_set import CopyState, VolumeSet
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.volume_sets import is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -32,7 +33,8 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         if not whole:
             return Prospect("no standby has a whole copy; to give the data up", _forget(view, row))
         if all(_is_down(view, one) for one in whole):
-            return Prospect(f"it waits for the copy on {_names(view, whole)}, which is down too")
+            text = f"it waits for the copy on {_names(view, whole)}, which is down too"
+            return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
         if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
             text = "the copy may lack more writes than `max_loss` allows; to accept that"
             return Prospect(text, f"meshswarm volume takeover {volume}")
@@ -65,6 +67,18 @@ def sets_keeping(view: View, node_id: NodeId) -> Iterator[Prospect]:
             else:
                 way = prospect_of(view, row)
                 yield Prospect(f"{text} down, and {way.text}", way.command)
+
+
+def check_restore(view: View, volume: str, node_id: NodeId) -> None:
+    """Raise `Conflict` if a backup that is restored on this node would miss the volume's set."""
+    row = sets_by_volume(view).get(volume)
+    if row is not None and (row.owner != node_id or is_switching(row)):
+        said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
+        if not _is_down(view, row.owner):
+            raise Conflict(said, hint="meshswarm volume ls")
+        way = prospect_of(view, row)
+        details = [f"{name_of(view, row.owner)} is down, and {way.text}"]
+        raise Conflict(said, details=details, hint=way.command or "try again then")
 
 
 def copies_in_words(view: View, row: VolumeSet) -> str:

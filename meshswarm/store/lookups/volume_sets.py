@@ -64,6 +64,11 @@ def set_among(view: View, volumes: Iterable[str], nodes: Collection[NodeId]) -> 
     return next((row for row in rows if row.owner in nodes), None)
 
 
+def is_switching(row: VolumeSet) -> bool:
+    """Return whether a takeover is under way, or the new owner has yet to set up its data."""
+    return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
+
+
 def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:
     """Return the specs of the services and jobs that move with the set."""
     found = []

@@ -7,6 +7,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_set import VolumeSet
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer, staged_name
 from meshswarm.store.lookups.volume_sets import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
@@ -83,6 +84,11 @@ def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
     rows = (row for row in unfinished(view) if row.target == node_id)
     moved = [spec for row in rows for spec in specs_moved_by(view, row)]
     return moved + specs_standing_by(view, node_id)
+
+
+def is_being_restored(view: View, row: VolumeSet) -> bool:
+    """Return whether a backup is being put in place of a volume of the set."""
+    return any(transfer_using(view, row.owner, name) for name in row.names)
 
 
 def title_of(view: View, row: VolumeTransfer) -> str:
