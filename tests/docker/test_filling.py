@@ -103,7 +103,7 @@ def fill_until(calls, engine, *names):
         engine.calls_left = 1_000
 
 
-@pytest.mark.parametrize("calls", range(12))
+@pytest.mark.parametrize("calls", range(13))
 def test_a_node_that_is_killed_at_any_call_leaves_one_whole_archive(engine, calls):
     fill_until(calls, engine, "a1", "a2")
     fill(engine, "b1", "b2")
@@ -127,7 +127,7 @@ def test_a_full_disk_leaves_no_volume(engine):
 
 
 def test_a_partial_volume_whose_helper_was_pruned_is_neither_used_nor_removed(engine):
-    fill_until(5, engine, "a1", "a2")
+    fill_until(6, engine, "a1", "a2")
     engine.helpers.clear()
     with pytest.raises(RuntimeFailure, match="an earlier copy was interrupted"):
         fill(engine, "b")

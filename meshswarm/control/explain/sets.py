@@ -86,7 +86,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
     if row.obstacle:
-        text = f"{owner} cannot set up {row.title}: {row.obstacle}"
+        text = f"{owner} cannot set up or copy {row.title}: {row.obstacle}"
         yield SetFinding(volume, text, alert=AlertKind.VOLUME_BLOCKED)
     if row.failure and now_ms < row.failed_ms + LOSS_TOLD_MS:
         yield SetFinding(volume, _failure(view, row))

@@ -15,6 +15,8 @@ import docker
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
+from meshswarm.agent.runtimes.docker.volumes.filling import Filling
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
@@ -25,9 +27,11 @@ from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.node import NodeRole
-from meshswarm.model.volume_set import Change, PoolFacts, VolumeSet
+from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
+from meshswarm.model.volume_set import Change, KeptSnapshot, PoolFacts, Standby, VolumeSet
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.images import tar_of
 from tests.support.volume_files import facts_of, fill
 
 pytestmark = pytest.mark.docker
@@ -435,3 +439,46 @@ async def test_a_folder_on_btrfs_needs_no_file(host):
         await copy(owner, standby, "1-2-0", "1-1-0")
         assert [owner.root] == list(owner.root.parent.iterdir())
         assert {"1-1-0", "1-2-0"} == (await standby.contents(SET)).snapshots
+
+
+async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_deleted(host):
+    pool, standbys = await host.owner(), (Standby(node_id="b"),)
+    row = VolumeSet(id=SET, names=(host.name,), owner="a", is_ready=True, standbys=standbys)
+    owner, inner = Owner("a", pool, lambda: {SET: row}, int), str(host.data(pool) / "inner")
+    poll = {"node_id": "b", "sets": {SET: {"revision": 1, "snapshots": []}}}
+    await owner.work(row)
+    sh("btrfs", "subvolume", "create", inner)
+    assert {} == (await owner.answer_poll(SimpleNamespace(body=poll))).body
+    with pytest.raises(Conflict, match="subvolumes"):
+        await owner.work(row)
+    sh("btrfs", "subvolume", "delete", inner)
+    assert SET in (await owner.answer_poll(SimpleNamespace(body=poll))).body
+    assert await owner.work(row) is None
+    sh("btrfs", "subvolume", "create", inner)
+    await pool.retire(SET, keeps=False)
+    assert list(pool.root.glob("asides/*/volumes/*/inner"))
+
+
+async def test_a_volume_that_has_left_its_set_does_not_return_with_a_snapshot(host):
+    pool, kept = await host.owner(), KeptSnapshot(name="kept-1-1", names=(host.name, "left"))
+    host.data(pool).with_name("left").mkdir()
+    await pool.snapshot(SET, kept.name)
+    row = VolumeSet(id=SET, names=(host.name,), owner="a", epoch=2, base=kept.name, kept=(kept,))
+    await Owner("a", pool, dict, int).work(row)
+    assert [host.data(pool)] == list(host.data(pool).parent.iterdir())
+
+
+async def test_no_snapshot_has_a_part_of_the_files_that_fill_a_volume(host):
+    pool, engine = await host.owner(), Engine("", 1)
+    archive = tar_of({f"{ARCHIVE_ROOT}/{name}": bytes(MIB) for name in "ab"})
+
+    def pieces():
+        yield archive[: 3 * MIB // 2]
+        eventually(lambda: any(host.data(pool).parents[1].rglob("a")))
+        assert [] == list(host.data(pool).iterdir())
+        yield archive[3 * MIB // 2 :]
+
+    filling = Filling(engine, Mount(kind=MountKind.VOLUME, source=host.name, target="/d"), IMAGE)
+    await asyncio.to_thread(filling.fill, pieces, is_large=True)
+    engine.close()
+    assert b"a\nb\n" == host.shell("ls /data", remove=True)

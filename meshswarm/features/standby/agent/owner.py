@@ -42,10 +42,12 @@ class Owner:
         self._sending: Counter[tuple[str, str | None]] = Counter()
         self._last: dict[str, tuple[int, str]] = {}
         """The last snapshot of each set's planned takeover, after the takeover's number."""
+        self._refusals: dict[str, Conflict] = {}
+        """Why the last poll of each set got no snapshot."""
 
     def forget(self, set_id: str) -> None:
         """Forget a set that this node no longer owns."""
-        for known in (self.prepared, self._locks, self._parents, self._last):
+        for known in (self.prepared, self._locks, self._parents, self._last, self._refusals):
             known.pop(set_id, None)
 
     async def work(self, row: VolumeSet) -> ReportOwner | None:
@@ -60,6 +62,8 @@ class Owner:
                 await self._pool.snapshot(row.id, name)
             number, last = await self._last_snapshot(row)
             await self._prune(row)
+        if row.is_ready and row.standbys and not (due or last) and row.id in self._refusals:
+            raise self._refusals[row.id].with_traceback(None)
         if row.is_ready and not (row.obstacle or due or last):
             return None
         kept = tuple(one.name for one in row.kept if one.name in have or one.name in due)
@@ -79,6 +83,10 @@ class Owner:
         # Volumes that never got into a set must be able to leave it, even if no pool can be made.
         if found.epoch != row.epoch and (row.names or row.started_epoch):
             await self._begin(row, found)
+        if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since
+            had = {name for one in row.kept if one.name == row.base for name in one.names}
+            for name in sorted(had - row.volumes):
+                await pool.release(row.id, name, keeps=False)
         for name, change in row.changes.items():
             if not change.joins:
                 await pool.release(row.id, name, keeps=change is Change.RELEASE)
@@ -159,6 +167,9 @@ class Owner:
                 listings[set_id] = await self._list(
                     set_id, poll.node_id, poll.sets[set_id], current
                 )
+                self._refusals.pop(set_id, None)
+            except Conflict as error:  # `work` reports it
+                self._refusals[set_id] = error
             except MeshswarmError as error:  # the standby falls behind, which is an alert
                 log.warning("set=%s cannot take a snapshot: %s", set_id, error.message)
         return Reply(codec.unstructure(listings, dict[str, Listing]))

@@ -11,16 +11,18 @@ import errno
 import hashlib
 import io
 import os
+import shutil
 import socket
 import tarfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
-from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK, Engine
+from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK, Engine, Json
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders
 from meshswarm.model.task import Reason
@@ -60,6 +62,10 @@ class Filling:
         with self._helped():
             if not self._is_empty():
                 return
+            found = engine.volume(self._name)
+            if (folder := found and folders.in_set(found)) and not self._is_used():
+                self._fill_set(folder, pieces)
+                return
             # Running tasks may write to the volume of an empty folder, so it is never undone.
             if not is_large and len(engine.containers({"volume": [self._name]})) > 1:
                 engine.write_files(self._helper, "/", pieces)
@@ -74,6 +80,34 @@ class Filling:
             if is_large:
                 os.sync()
             engine.drop_volume(self._marker)
+
+    def _is_used(self) -> bool:
+        users = self._engine.containers({"volume": [self._name]})
+        return any(one["State"] in ("running", "paused") for one in users)
+
+    def _fill_set(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:
+        """Fill a folder of a set in one step, since the marker would not reach the standbys."""
+        engine, helper = self._engine, f"{self._helper}-set"
+        scratch = folder.parents[1] / "scratch" / helper
+        engine.remove(helper)
+        with suppress(FileNotFoundError):
+            shutil.rmtree(scratch)
+        scratch.mkdir()
+        try:
+            scratch.chmod(0o755)
+            self._create(helper, {"Type": "bind", "Source": str(scratch), "Target": TARGET})
+            engine.write_files(helper, "/", pieces)
+            os.sync()
+            if self._is_used():  # that task would keep the replaced folder
+                raise RuntimeFailure(Reason.MOUNT_FAILED, "another task has started with it")
+            scratch.rename(folder)
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)
+            engine.remove(helper)
+
+    def _create(self, helper: str, mount: Json) -> None:
+        config = {"Image": self._image, "Cmd": ["true"], "HostConfig": {"Mounts": [mount]}}
+        self._engine.create(helper, config, None)
 
     def require_part(self, subpath: str, *, is_folder: bool) -> None:
         """Create a missing folder `subpath`. Fail if a link could lead out of the volume."""
@@ -114,9 +148,7 @@ class Filling:
                         f"an earlier copy was interrupted. `docker volume rm {self._name}` on "
                         f"this node repeats it; `docker volume rm {self._marker}` keeps the files",
                     )
-            mounts = [container_spec.mount_of(self._mount)]
-            config = {"Image": self._image, "Cmd": ["true"], "HostConfig": {"Mounts": mounts}}
-            engine.create(self._helper, config, None)
+            self._create(self._helper, container_spec.mount_of(self._mount))
             try:
                 yield
             finally:

@@ -257,7 +257,8 @@ class BtrfsPool:
             names = await self._do(names_in, folder / "live" / "volumes")
             for name in names:
                 await self._do(self._volume(set_id, name).hide)
-            if keeps and names:
+            # No snapshot has the subvolumes that a task has created.
+            if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
                 aside = self.root / "asides" / f"{set_id}.{epoch}.{time.time_ns() // 1_000_000}"
                 await self._do((folder / "live").rename, aside)
                 await self._do(system.sync, self.root)
@@ -326,6 +327,11 @@ class BtrfsPool:
         """Take a snapshot of the live data, with all writes that were made before the call."""
         data = self._data(set_id, name)
         async with self._changing(set_id) as folder:
+            if await self._do(system.has_subvolumes, folder / "live"):
+                raise Conflict(
+                    "a volume contains btrfs subvolumes, which no copy would have",
+                    hint=f"replace them by folders; `btrfs subvolume list -o {folder}/live` there",
+                )
             await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
             await self._do(system.sync, folder)
             if not await self._do(data.exists):

@@ -27,6 +27,7 @@ _MFD_ALLOW_SEALING, _F_ADD_SEALS, _F_SEAL_GROW = 2, 1033, 4
 
 _FIRST_INODE = 256
 _GET_SUBVOL_INFO, _SUBVOL_INFO = 0x81F8943C, struct.Struct("=280xQQ16s16s24xQ144x")
+_GET_SUBVOL_ROOTREF, _ROOTREFS = 0xD000943D, struct.Struct("=4088xB7x")
 _FS_INFO, _FILE_SYSTEM_INFO = 0x8400941F, struct.Struct("=16x16s992x")
 _DEV_INFO, _DEVICE_INFO = 0xD000941E, struct.Struct("=Q16xQQ4056x")
 
@@ -136,6 +137,14 @@ def subvolume(path: Path) -> Subvolume:
     with opened(path) as descriptor:
         answer = fcntl.ioctl(descriptor, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
     return Subvolume(*_SUBVOL_INFO.unpack(answer))
+
+
+def has_subvolumes(path: Path) -> bool:
+    """Return whether the subvolume at this path contains others."""
+    answer = bytearray(_ROOTREFS.size)
+    with opened(path) as descriptor:
+        fcntl.ioctl(descriptor, _GET_SUBVOL_ROOTREF, answer)  # it fails for more than 255
+    return bool(_ROOTREFS.unpack(answer)[0])
 
 
 def allocation(path: Path) -> tuple[int, int]:
