@@ -1,7 +1,7 @@
 """Plan the removal of meshswarm from a host. Volumes stay."""
 
 from collections.abc import Iterator
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from shlex import join
 
 from meshswarm.actions.hosts.facts import Facts
@@ -49,6 +49,15 @@ def against_unknown_state(facts: Facts) -> Iterator[str]:
         yield (
             f"{DATA} has the state of a node whose settings are not {facts.config}, "
             "and that node may be a member of a cluster"
+        )
+
+
+def pools_left(folder: str) -> Iterator[str]:
+    """Yield a sentence if this folder of the host has volume pools. A node removes an empty one."""
+    if any(Path(folder).glob("*-*")):
+        yield (
+            f"the volume pool in {folder} stays, with the volumes that had a standby and the data "
+            "that is kept aside, but nothing mounts it after a reboot: see `meshswarm help standby`"
         )
 
 

@@ -18,6 +18,7 @@ from meshswarm.actions.hosts.uninstall import (
     BACKUPS,
     against_uninstall,
     against_unknown_state,
+    pools_left,
     removal,
 )
 from meshswarm.cli.contexts.connection import ask, context_for
@@ -28,7 +29,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.node.roster_file import RosterFile
-from meshswarm.settings import Settings, load_settings
+from meshswarm.settings import AgentSection, Settings, load_settings
 from meshswarm.store.view import Table, View
 
 
@@ -81,14 +82,17 @@ def uninstall(
         raise Denied("only root can uninstall meshswarm", hint="sudo meshswarm uninstall")
     job, host = new_job(None, docker=False), Host(Shell(), Passwords(ask_password))
     data_dir, warnings, reasons = DATA, [], list(against_unknown_state(host.facts))
+    pools = AgentSection().volume_pool_dir
     if host.facts.node is not None:
         settings = load_settings(Path(host.facts.config), {})
         data_dir = str(settings.node.data_dir)
+        pools = settings.agent.volume_pool_dir
         stored = RosterFile(settings.node.data_dir).load()
         if stored is None or not stored.roster.is_removed:
             view = None if force else _view(options_of(ctx, None), settings)
             reasons += against_uninstall(settings.node.name, view)
             warnings.append("this node's copy of the cluster's state and secrets is deleted")
+    warnings += pools_left(pools)
     refuse((host, f"{reason}; `--force` skips this check") for reason in reasons if not force)
     clear = shlex.join([sys.executable, "-m", "meshswarm.node.clear_host", host.facts.config])
     planner = partial(removal, data_dir=data_dir, clear=clear)

@@ -11,7 +11,12 @@ from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
 from meshswarm.actions.hosts.layout import DATA, HOME, RELEASES
-from meshswarm.actions.hosts.uninstall import against_uninstall, against_unknown_state, removal
+from meshswarm.actions.hosts.uninstall import (
+    against_uninstall,
+    against_unknown_state,
+    pools_left,
+    removal,
+)
 from meshswarm.errors import Invalid
 from tests.support.builders import node, service, view
 from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
@@ -144,6 +149,12 @@ def test_only_a_last_node_without_services_may_be_uninstalled():
         assert "node leave" in next(against_uninstall("a", shown))
     busy = view(nodes=[node("a")], services=[service("web")])
     assert "still has web" in next(against_uninstall("a", busy))
+
+
+def test_uninstall_names_a_volume_pool_only_if_there_is_one(tmp_path):
+    assert [] == [*pools_left(str(tmp_path)), *pools_left(str(tmp_path / "missing"))]
+    (tmp_path / "cluster-node").mkdir()
+    assert f"pool in {tmp_path} stays" in next(pools_left(str(tmp_path)))
 
 
 def test_uninstall_leaves_a_data_directory_of_the_users_choice():
