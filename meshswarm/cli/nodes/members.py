@@ -145,12 +145,15 @@ def leave(
 
     Example: `meshswarm node leave`
     """
+    from meshswarm.actions.hosts.uninstall import pools_left
     from meshswarm.node.roster_file import RosterFile
     from meshswarm.node.start import start_of
 
     options = options_of(ctx, output)
     settings = load_settings(settings_file(config), os.environ)
     own = settings.me
+    for note in pools_left(settings.agent.volume_pool_dir):
+        say(note)
     context = context_for(settings.cluster.id, options.context)
     if context is None or is_node_file(context):  # the key of root would end with the node
         start_of(settings, RosterFile(settings.node.data_dir).load())  # refuse a removed node

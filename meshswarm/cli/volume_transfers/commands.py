@@ -19,8 +19,9 @@ from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.features.volume_transfers.decide import holder_of, plan_move
 from meshswarm.formats.wording import listed, span
-from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
-from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.model.volume_set import TakeoverKind, VolumeSet
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
 from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import Table, View
@@ -106,9 +107,8 @@ def move(
         )
     except KeyboardInterrupt:
         say(
-            "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far "
-            f"(with a standby: `volume ls`), and `meshswarm volume move {volume} --cancel` "
-            "gives it up"
+            "interrupted: the cluster completes the move; `meshswarm volume moves` shows how far, "
+            f"and `meshswarm volume move {volume} --cancel` gives it up"
         )
         raise typer.Exit(130) from None
 
@@ -245,6 +245,7 @@ def moves(
 
     async def make(client: "Client", view: View) -> Listing:
         rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
+        sets = filter(None, (_set_row(view, row) for row in sorted_sets(view)))
         return Listing(
             columns=(
                 Column("VOLUMES", "volumes", is_kept=True),
@@ -255,11 +256,30 @@ def moves(
                 Column("STARTED", "started", is_wide=True),
                 Column("MESSAGE", "message", is_note=True),
             ),
-            rows=[transfer_row(view, row) for row in rows],
+            rows=[*(transfer_row(view, row) for row in rows), *sets],
         )
 
-    tables = (Table.VOLUME_TRANSFERS, Table.NODES)
+    tables = (Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+
+
+def _set_row(view: View, row: VolumeSet) -> dict[str, object] | None:
+    """Return the move of a set that is under way, as a transfer."""
+    from meshswarm.actions.standby.takeovers import switched
+
+    step = row.takeover if row.takeover and row.takeover.kind is TakeoverKind.PLANNED else None
+    if not row.names or (target := step.target if step else row.moves_to) is None:
+        return None
+    move = VolumeTransfer(
+        id=row.id,
+        kind=TransferKind.MOVE,
+        names=row.names,
+        source=row.owner,
+        target=target,
+        phase=TransferPhase.STOPPING if step and not step.is_stopped else TransferPhase.COPYING,
+        started_at_ms=step.began_ms if step else 0,
+    )
+    return transfer_row(view, move) | {"message": switched(row)(view, row)}
 
 
 def transfer_row(view: View, row: VolumeTransfer) -> dict[str, object]:

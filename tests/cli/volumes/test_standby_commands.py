@@ -45,6 +45,7 @@ def test_a_move_can_be_refused_cancelled_or_fail(guarded):
     assert CONFLICT == guarded.run("volume move t_data --to n3")
     assert "install btrfs-progs" in guarded.err
     assert "moving" == guarded.rows("volume move t_data --to n2 --detach")[0]["effect"]
+    assert [("t_data", "n2")] == [(one["name"], one["to"]) for one in guarded.rows("volume moves")]
     assert "cancelled" == guarded.rows("volume move t_data --cancel")[0]["effect"]
     guarded.settle()
     assert "n1" == guarded.owner
