@@ -150,6 +150,9 @@ def test_the_standby_takes_over_after_a_power_cut(db: Database, leads: bool) -> 
     check_loss(lost, safe, stated_loss_s(db))
     assert ([], [standby]) == (later, runs_on(db))
     assert before <= db.rows()
+    assert f"{standby} has taken {VOLUME} over from {primary}, with a loss" in db.cli.run(
+        "events", "--since", "10m"
+    )
 
 
 @pytest.mark.long

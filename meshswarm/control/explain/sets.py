@@ -17,7 +17,15 @@ from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability
 from meshswarm.model.service import Service
 from meshswarm.model.standby_messages import CopyStatus, Statuses
-from meshswarm.model.volume_set import CopyState, Standby, Switch, Takeover, TakeoverKind, VolumeSet
+from meshswarm.model.volume_set import (
+    LEASE_S,
+    CopyState,
+    Standby,
+    Switch,
+    Takeover,
+    TakeoverKind,
+    VolumeSet,
+)
 from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.set_prospects import prospect_of
 from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
@@ -92,7 +100,7 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         yield SetFinding(volume, _failure(view, row))
     if switch and switch.lost_ms != 0 and now_ms < switch.at_ms + LOSS_TOLD_MS:
         keeps = "keeps them aside" + " when it returns" * is_lost(view, switch.source)
-        text = switched(view, row, switch)
+        text = _switched_in_doubt(view, row, switch)
         if switch.source in view.nodes:
             text += f"; {name_of(view, switch.source)} {keeps}"
         is_new = now_ms < switch.at_ms + LOSS_ALERT_MS
@@ -152,6 +160,12 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
     source, target = name_of(view, switch.source), name_of(view, switch.target)
     loss = "without loss" if switch.lost_ms == 0 else f"with a loss of {_writes(switch.lost_ms)}"
     return f"{target} has taken {row.title} over from {source}, {loss}"
+
+
+def _switched_in_doubt(view: View, row: VolumeSet, switch: Switch) -> str:
+    """Return the same for a real takeover, where nobody knows whether the silent host had died."""
+    more = f", and {seconds(LEASE_S)} more if the old task ran on unheard" if switch.lost_ms else ""
+    return switched(view, row, switch) + more
 
 
 def _writes(ms: int | None) -> str:
@@ -239,7 +253,7 @@ def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int,
     if known is row or row.is_ended:
         return
     if (switch := row.last_switch) and switch != known.last_switch:
-        yield switch.at_ms, _NOUNS[switch.kind][1], switched(view, row, switch)
+        yield switch.at_ms, _NOUNS[switch.kind][1], _switched_in_doubt(view, row, switch)
     if row.failure and row.failed_ms != known.failed_ms:
         yield row.failed_ms, "move failed", _failure(view, row)
     elif known.takeover and not row.takeover and row.epoch == known.epoch:

@@ -93,8 +93,9 @@ def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
 def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent():
     world = lost()
     before, loss = world.view, "b has taken data over from a, with a loss of up to about 3 s"
+    loss += " of writes, and 10 s more if the old task ran on unheard"
     world.offer(B, age_ms=2_000)
-    assert f"{loss} of writes; a keeps them aside when it returns: meshswarm volume" in said(world)
+    assert f"{loss}; a keeps them aside when it returns: meshswarm volume" in said(world)
     assert loss in events(before, world)["taken over"]
     (event,) = (one for one in past(world.view) if one.event == "taken over")
     assert concerns(event, world.view.find_service("db"))
