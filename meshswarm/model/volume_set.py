@@ -227,8 +227,9 @@ class VolumeSet:
 
     @property
     def title(self) -> str:
-        """Return the set's volumes as a part of a sentence."""
-        return ", ".join(sorted(self.volumes)) or f"the former volume set {self.id}"
+        """Return the set's volumes as a part of a sentence, which takes a singular verb."""
+        first, *others = sorted(self.volumes) or [f"the former volume set {self.id}"]
+        return f"{first} (with {', '.join(others)})" if others else first
 
     def standby(self, node_id: NodeId | None) -> Standby | None:
         """Return the standby on this node; None if the node is not a standby."""

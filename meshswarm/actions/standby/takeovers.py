@@ -23,6 +23,7 @@ from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.set_prospects import prospect_of
 from meshswarm.store.lookups.volume_sets import find_set, members_of, sets_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet
 from meshswarm.store.view import View
 
@@ -34,6 +35,7 @@ def set_with(view: View, volume: str) -> VolumeSet:
     """Return the set of this volume. Raises `NotFound`."""
     sets = sets_by_volume(view)
     if volume not in sets:
+        refuse_slot(view, volume)
         hint = meant(volume, sorted(sets), "meshswarm help standby")
         raise NotFound(f"there is no volume {volume!r:.100} with a standby", hint=hint)
     return sets[volume]

@@ -8,7 +8,7 @@ from attrs import Factory, define
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant, node_name
-from meshswarm.control.explain.sets import copies_in_lines
+from meshswarm.control.explain.sets import copies_in_lines, under_way
 from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
@@ -155,7 +155,10 @@ class Copies:
         if found is None:
             return ""
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
-        return f"takeover under way; {said}" if found.takeover else said
+        if found.takeover is None:
+            return said
+        now = under_way(self._view, found, found.takeover)
+        return f"takeover waits: {now}" if now.alert else f"takeover under way; {said}"
 
     def _use_of(self, copy: Copy) -> str:
         if is_path(copy.name):

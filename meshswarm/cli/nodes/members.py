@@ -140,8 +140,8 @@ def leave(
     """Take the node of this host out of the cluster.
 
     Its tasks move to other nodes within a minute, and then its process ends. If a task has its
-    volumes here, the command says so and ends, and the node leaves after `meshswarm volume move`.
-    This needs no client context, and ignores those of other clusters.
+    volumes here without a standby, the command says so and ends, and the node leaves after
+    `meshswarm volume move`. This needs no client context, and ignores those of other clusters.
 
     Example: `meshswarm node leave`
     """

@@ -25,9 +25,13 @@ from meshswarm.model.node import Node
 from meshswarm.model.standby_messages import Aside
 from meshswarm.store.view import Table, View
 
-app = typer.Typer(no_args_is_help=True, help="Save or delete data that a takeover has replaced.")
+app = typer.Typer(
+    no_args_is_help=True, help="Save or delete data that a takeover or a snapshot has replaced."
+)
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="As `volume aside ls` shows it.")]
+Name = Annotated[
+    str, typer.Argument(metavar="NAME", help="The name, as `volume aside ls` shows it.")
+]
 
 
 @app.command("ls")
@@ -68,7 +72,7 @@ def save(
     ],
     volume: Annotated[
         str | None,
-        typer.Option("--volume", metavar="VOLUME", help="The volume to save, if it has several."),
+        typer.Option("--volume", metavar="VOLUME", help="The volume to save, if NAME has several."),
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Replace FILE if it exists.")] = False,
     output: Output = None,

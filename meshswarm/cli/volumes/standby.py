@@ -21,13 +21,13 @@ from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
-TABLES = (Table.NODES, Table.VOLUME_SETS)
+TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
 
 snapshot_app = typer.Typer(
     no_args_is_help=True, help="Keep and restore earlier states of volumes with a standby."
 )
 
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Give up the data without asking.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 Snapshot = Annotated[
     str, typer.Argument(metavar="SNAPSHOT", help="The name, as `volume snapshot ls` shows it.")
 ]
@@ -62,7 +62,11 @@ def create(
     message: Annotated[
         str,
         typer.Option(
-            "--message", "-m", metavar="TEXT", help="Say what it is for.", show_default=False
+            "--message",
+            "-m",
+            metavar="TEXT",
+            help="Say what the snapshot is for.",
+            show_default=False,
         ),
     ] = "",
     output: Output = None,
@@ -87,7 +91,7 @@ def create(
 def ls(
     ctx: typer.Context,
     volume: Annotated[
-        str | None, typer.Argument(metavar="[VOLUME]", help="List only those of this volume.")
+        str | None, typer.Argument(metavar="[VOLUME]", help="List only this volume's snapshots.")
     ] = None,
     filters: Filters = None,
     watch: Watch = False,

@@ -11,6 +11,7 @@ from meshswarm.mesh.requests import Chunk
 from meshswarm.model.standby_messages import Aside
 from meshswarm.model.volume_set import CopyState, PoolFacts, TakeoverKind
 from meshswarm.store.topics.volume_sets import CancelTakeover
+from tests.cli.volumes.standby_cluster import DB
 
 CONFLICT = 6
 
@@ -29,6 +30,25 @@ def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded,
     guarded.hanging = {"n2"}
     ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
     assert ("n2", "whole", None) == (copy["node"], copy["state"], copy["lag_ms"])
+
+
+def test_the_list_says_that_a_takeover_waits_for_the_user(guarded):
+    lose_owner_beyond_max_loss(guarded)
+    assert 0 == guarded.run("volume ls")
+    assert "takeover waits" in guarded.out
+    assert "meshswarm volume takeover t_data" in guarded.out
+
+
+@pytest.mark.parametrize("command", ["takeover", "snapshot create", "snapshot ls"])
+def test_the_name_of_a_slot_leads_to_its_volumes(guarded, command):
+    assert 5 == guarded.run(f"volume {command} t_db.1")
+    assert "name one of its volumes: t_data" in guarded.err
+
+
+def test_a_set_of_several_volumes_is_singular_in_sentences(cluster):
+    assert 0 == cluster.deploy(db=DB, side="image: 's:1', volumes: ['data:/a', 'more:/b']")
+    assert CONFLICT == cluster.run("volume takeover t_more")
+    assert "t_data (with t_more) is on n1" in cluster.err
 
 
 @pytest.mark.parametrize("target", ["n2", "n3"])
