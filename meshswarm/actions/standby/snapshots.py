@@ -1,5 +1,6 @@
 """Keep snapshots of volume sets, by hand and before each release, and return to them."""
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
@@ -20,7 +21,7 @@ from meshswarm.model.volume_set import KeptSnapshot, VolumeSet
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.volume_sets import find_kept
-from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot, RestoreSnapshot
@@ -167,8 +168,16 @@ def snapshots_for(
     :raises Conflict: if a set has no such snapshot, or the stack has no set.
     """
     found = []
+    # A set outlasts `stack rm`, after which the numbers of revisions begin again.
+    began_ms = {one.number: one.created_at_ms for one in revisions_of(view, stack.name)}
     for row in sets_of_stack(view, stack.name):
-        own = {k.stack_revision: k for k in row.kept if k.stack == stack.name and k.is_taken}
+        own = {
+            one.stack_revision: one
+            for one in row.kept
+            if one.stack == stack.name
+            and one.is_taken
+            and one.at_ms >= began_ms.get(one.stack_revision, math.inf)
+        }
         if number not in own or not keeps_standby(row, stack.services):
             raise Conflict(
                 f"{row.title} has no snapshot from the end of stack revision {number}",

@@ -221,6 +221,17 @@ def test_a_rollback_with_data_changes_nothing_if_the_data_cannot_return(guarded)
     assert "db:1" == guarded.view.find_service("t_db").spec.task.image
 
 
+def test_a_rollback_does_not_take_the_data_of_a_removed_stack_of_the_same_name(guarded):
+    assert 0 == guarded.deploy(db=NEW_DB)
+    assert 0 == guarded.run("stack rm t")
+    guarded.settle()
+    assert 0 == guarded.deploy(db=DB)
+    guarded.settle(20)
+    assert 0 == guarded.deploy("deploy --no-snapshot", db=NEW_DB)
+    assert CONFLICT == guarded.run("stack rollback t --with-data --to 1 --yes")
+    assert "t_data has no snapshot from the end of stack revision 1" in guarded.err
+
+
 def test_a_rollback_of_one_stack_cannot_restore_the_data_of_another(guarded):
     command = RollBackStack(name="other", to=1, snapshots={guarded.set.id: "kept-1-1"})
     with pytest.raises(Denied, match="t_data belongs to stack t"):
