@@ -31,7 +31,8 @@ def work_on_sets(view: View, service: Service) -> str:
             changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))
         if changing:
             obstacle = f": {row.obstacle}" if row and row.obstacle else ""
-            return f"its node moves {min(changing)} into or out of its volume pool{obstacle}"
+            does = "takes {} out of" if min(changing) in wishes.plain else "puts {} into"
+            return f"its node {does.format(min(changing))} its volume pool{obstacle}"
     return ""
 
 

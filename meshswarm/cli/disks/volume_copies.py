@@ -155,8 +155,8 @@ class Copies:
         if found is None:
             return ""
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
-        if found.takeover is None:
-            return said
+        if found.takeover is None:  # a narrow terminal shows the cell without its heading
+            return f"copy on {said}" if found.standbys else said
         now = under_way(self._view, found, found.takeover)
         return f"takeover waits: {now}" if now.alert else f"takeover under way; {said}"
 
@@ -166,7 +166,10 @@ class Copies:
         holders = copy.item.holders if copy.item else ()
         if claims(self._view, copy.node_id, copy.name) or any(not h.task_id for h in holders):
             return "used"
-        if copy.item is None and copy.node_id in self._stored:
+        # The engine's volume only points into the pool, and the node creates it again.
+        in_set = set_among(self._view, (copy.name,), (copy.node_id,))
+        is_in_pool = in_set is not None and not in_set.obstacle
+        if copy.item is None and copy.node_id in self._stored and not is_in_pool:
             return "missing"
         return "needed" if self._needs.of_volume(copy.name) else "unused"
 

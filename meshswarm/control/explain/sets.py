@@ -99,7 +99,8 @@ def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
     if row.failure and now_ms < row.failed_ms + LOSS_TOLD_MS:
         yield SetFinding(volume, _failure(view, row))
     if switch and switch.lost_ms != 0 and now_ms < switch.at_ms + LOSS_TOLD_MS:
-        keeps = "keeps them aside" + " when it returns" * is_lost(view, switch.source)
+        is_away = is_lost(view, switch.source)
+        keeps = "keeps them aside " + ("when it returns" if is_away else "unless you remove them")
         text = _switched_in_doubt(view, row, switch)
         if switch.source in view.nodes:
             text += f"; {name_of(view, switch.source)} {keeps}"

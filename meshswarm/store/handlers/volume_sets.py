@@ -232,4 +232,4 @@ def _check_forgetting(view: View, row: VolumeSet, names: Set[str], *, force: boo
             "to give the data up, add --force",
         )
     if names != row.volumes:
-        raise Conflict(f"{row.title} have one standby together: name all of them")
+        raise Conflict(f"{row.title} is one set with one standby: name all of its volumes")

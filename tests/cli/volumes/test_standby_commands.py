@@ -24,12 +24,18 @@ def lose_owner_beyond_max_loss(cluster):
 
 def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
     assert 0 == guarded.run("volume ls")
-    assert "n2 whole, lag 1.5 s" in guarded.out
+    assert "copy on n2 whole, lag 1.5 s" in guarded.out
     monkeypatch.setattr(copies, "ANSWER_S", 0)
     monkeypatch.setattr("meshswarm.cli.disks.survey.ANSWER_S", 0)
     guarded.hanging = {"n2"}
     ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
     assert ("n2", "whole", None) == (copy["node"], copy["state"], copy["lag_ms"])
+
+
+def test_data_in_the_pool_is_not_missing_when_the_engine_lacks_its_volume(guarded):
+    assert 0 == guarded.run("stack rm t")
+    guarded.settle()
+    assert ["unused"] == [row["use"] for row in guarded.rows("volume ls")]
 
 
 def test_the_list_says_that_a_takeover_waits_for_the_user(guarded):

@@ -13,7 +13,7 @@ from meshswarm.control.explain.why import why
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
-from meshswarm.model.alert import AlertKind
+from meshswarm.model.alert import AlertChange, AlertKind
 from meshswarm.model.node import NodeRole
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.model.volume_set import CopyState, PoolFacts
@@ -219,6 +219,14 @@ def test_an_obstacle_and_a_low_pool_are_alerts_that_release_0_3_never_gets():
     old = evolve(world.view.nodes[A.id], role=NodeRole.MANAGER)
     view = evolve(world.view, nodes=world.view.nodes.set(A.id, old), alerts=Map())
     assert [] == alert_changes(view, world.now_ms)
+
+
+def test_an_alert_about_lost_writes_names_one_command():
+    world = lost()
+    world.offer(B, age_ms=2_000)
+    (alert,) = (one for one in firing(world.view, world.now_ms) if "loss" in one.message)
+    line = documents._line("prod", AlertChange(alert=alert, is_over=False, at_ms=world.now_ms))
+    assert line.endswith("meshswarm volume aside ls")
 
 
 def test_each_kind_of_alert_has_its_words():

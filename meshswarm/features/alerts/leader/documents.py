@@ -117,8 +117,10 @@ def _line(cluster: str, change: AlertChange) -> str:
     alert = change.alert
     if change.is_over:
         return f"[{cluster}] RESOLVED: {_ENDS[alert.kind].format(alert.subject)}"
-    hint = _HINTS[alert.kind].format(alert.subject)
-    return f"[{cluster}] FIRING: {plain_line(alert.message)}; try `{hint}`"
+    line = f"[{cluster}] FIRING: {plain_line(alert.message)}"
+    if alert.kind in (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS) and ": meshswarm " in line:
+        return line  # the message ends with the command that helps
+    return f"{line}; try `{_HINTS[alert.kind].format(alert.subject)}`"
 
 
 def _instant(at_ms: int) -> str:
