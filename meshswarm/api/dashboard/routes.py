@@ -1,8 +1,9 @@
 """List the routes of the dashboard."""
 
+import asyncio
 from pathlib import Path
 
-from starlette.responses import Response
+from starlette.responses import FileResponse, Response
 from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
@@ -16,6 +17,10 @@ class _Files(StaticFiles):
 
     async def get_response(self, path: str, scope: Scope) -> Response:
         response = await super().get_response(path, scope)
+        if isinstance(response, FileResponse):  # it leaves its file open if it is cancelled
+            del response.headers["accept-ranges"]
+            content = await asyncio.to_thread(Path(response.path).read_bytes)
+            response = Response(content, headers=response.headers)
         response.headers.update(HEADERS | {"Cache-Control": "no-cache"})
         return response
 
