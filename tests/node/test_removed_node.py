@@ -10,6 +10,7 @@ class Agent:
     """Stops its tasks at once."""
 
     stopped_within_s = 0.0
+    before_removal = ()
 
     async def stop_tasks(self, timeout_s):
         self.stopped_within_s = timeout_s

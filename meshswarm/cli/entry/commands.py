@@ -174,7 +174,7 @@ def enable(
 def ls(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List the addresses for DNS, the floating address, the routes and the certificates.
+    """List the entry's addresses, routes and certificates.
 
     Each row says what does not work. `-o yaml` also prints the settings, and `-o name` prints only
     the addresses at which Traefik runs. A filter applies to the tables that have its key.

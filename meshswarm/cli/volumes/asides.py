@@ -1,6 +1,7 @@
 """`meshswarm volume aside`: list, save and remove the data that nodes have kept aside."""
 
 import asyncio
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Annotated
@@ -9,7 +10,7 @@ import typer
 
 from meshswarm.actions.standby.copies import asides, read_aside, remove_aside
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.listing import Filters, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
@@ -29,19 +30,24 @@ app = typer.Typer(
     no_args_is_help=True, help="Save or delete data that a takeover or a snapshot has replaced."
 )
 
+WATCH_S = 2.0
+
 Name = Annotated[
     str, typer.Argument(metavar="NAME", help="The name, as `volume aside ls` shows it.")
 ]
 
 
 @app.command("ls")
-def ls(ctx: typer.Context, filters: Filters = None, output: Output = None) -> None:
+def ls(
+    ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
+) -> None:
     """List the data that nodes keep aside, the newest first.
 
     Example: `meshswarm volume aside ls`
     """
 
-    async def make(client: Client, view: View) -> Listing:
+    async def once(client: Client) -> Listing:
+        view = await client.read(Table.NODES)
         columns = (
             Column("NAME", "name", is_kept=True),
             Column("VOLUMES", "volumes", is_kept=True),
@@ -50,7 +56,12 @@ def ls(ctx: typer.Context, filters: Filters = None, output: Output = None) -> No
         )
         return Listing(columns=columns, rows=[aside_row(*one) for one in await _all(client, view)])
 
-    show_list(options_of(ctx, output), (Table.NODES,), make, filters=filters)
+    async def ever(client: Client) -> AsyncGenerator[Listing, None]:
+        while True:  # only the nodes know this data, so no change of the state announces it
+            yield await once(client)
+            await asyncio.sleep(WATCH_S)
+
+    show_listings(options_of(ctx, output), once, ever, filters=filters, watch=watch)
 
 
 def aside_row(node: Node, aside: Aside) -> Row:
