@@ -156,7 +156,7 @@ class Copies:
             return ""
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
         if found.takeover is None:  # a narrow terminal shows the cell without its heading
-            return f"copy on {said}" if found.standbys else said
+            return f"standby on {said}" if found.standbys else said
         now = under_way(self._view, found, found.takeover)
         return f"takeover waits: {now}" if now.alert else f"takeover under way; {said}"
 
