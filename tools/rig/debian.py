@@ -41,6 +41,14 @@ class CannotRun(Exception):
     """The machine lacks something, or a program failed. The text is for the user."""
 
 
+class ProgramFailed(CannotRun):
+    """A program ended with an exit code other than 0."""
+
+    def __init__(self, text: str, code: int) -> None:
+        super().__init__(text)
+        self.code = code
+
+
 def require(programs: Mapping[str, str]) -> None:
     """Install the Debian package of each program that this machine lacks."""
     if os.geteuid() != 0:
@@ -202,7 +210,7 @@ def call(*command: str | Path) -> str:
     )
     if done.returncode != 0:
         last = "\n".join([*done.stdout.splitlines()[-10:], *done.stderr.splitlines()[-10:]])
-        raise CannotRun(f"`{' '.join(map(str, command))}` failed:\n{last}")
+        raise ProgramFailed(f"`{' '.join(map(str, command))}` failed:\n{last}", done.returncode)
     return done.stdout
 
 

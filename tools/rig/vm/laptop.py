@@ -9,7 +9,7 @@ from typing import Any
 
 import meshswarm
 from tools.rig import answerer, traffic
-from tools.rig.debian import call
+from tools.rig.debian import ProgramFailed, call
 from tools.rig.vm.machines import FOLDER
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -17,13 +17,35 @@ OTHER_BUILD = FOLDER / "other-build"
 OTHER_VERSION = f"{meshswarm.__version__}+rig"
 PORT = 8080
 
+UNAVAILABLE = 7
+ATTEMPTS = 10
+"""A command that ends with `UNAVAILABLE` is run again, as the manual advises."""
+
 
 def command(line: str, tree: Path = ROOT) -> str:
     """Run `meshswarm LINE` from a source tree, with a home of its own, and return its output."""
     home = FOLDER / "home"
     home.mkdir(exist_ok=True)
     variables = (f"HOME={home}", f"PYTHONPATH={tree}", "PATH=/usr/bin:/bin", "LANG=C.UTF-8")
-    program = ("env", "-i", "--chdir", home, *variables, sys.executable, "-m", "meshswarm")
+    no_engine = f"DOCKER_HOST=unix://{home}/none"  # or commands would ask this machine's engine
+    program = (
+        "env",
+        "-i",
+        "--chdir",
+        home,
+        *variables,
+        no_engine,
+        sys.executable,
+        "-m",
+        "meshswarm",
+    )
+    for _ in range(ATTEMPTS - 1):
+        try:
+            return call(*program, *shlex.split(line))
+        except ProgramFailed as error:
+            if error.code != UNAVAILABLE:
+                raise
+            print(f"rig:   no manager answered `{line}`; trying again", file=sys.stderr)
     return call(*program, *shlex.split(line))
 
 
@@ -53,9 +75,11 @@ def deploy(stack: str, services: dict[str, Any], **more: Any) -> None:
 
 def answering(**more: Any) -> Any:
     """Return the Compose service of an answerer that runs with the Python of its host."""
-    return traffic.service(
+    service = traffic.service(
         command=["/usr/bin/python3", "-IS", "/answerer"],
         configs=["answerer"],
         volumes=[f"{folder}:{folder}:ro" for folder in ("/usr", "/lib", "/lib64")],
         **more,
     )
+    service["x-meshswarm"]["probes"]["readiness"]["interval"] = "5s"  # emulation is slow
+    return service

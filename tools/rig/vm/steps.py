@@ -18,18 +18,20 @@ from tools.rig.vm.laptop import PORT, command, rows
 from tools.rig.vm.machines import FOLDER, MACHINES, SSH_CONFIG, A, B, Machine, wait_until
 
 PATIENT_NODE = {
-    "RAFT_HEARTBEAT_MS": 1000,
-    "RAFT_ELECTION_TIMEOUT_MS": 5000,
-    "LIVENESS_BEAT_MS": 5000,
+    "RAFT_HEARTBEAT_MS": 3000,
+    "RAFT_ELECTION_TIMEOUT_MS": 60_000,
+    "LIVENESS_BEAT_MS": 20_000,
     "LIVENESS_SUSPECT_MS": 300_000,
     "LIVENESS_DOWN_MS": 1_200_000,
     "LIVENESS_STORM_AFTER_MS": 1_200_000,
     "LIVENESS_RESTART_MS": 1_200_000,
+    "LIVENESS_SHUTDOWN_MS": 180_000,
     "LIVENESS_REBOOT_MS": 1_200_000,
 }
 """Emulation is too slow for the defaults. With these, no timeout replaces a task during a run."""
 
-REQUESTS_PER_S = 2
+REQUESTS_PER_S = 1
+HANDSHAKE_BYTES = 148
 DATA = "cd /var/lib/docker/volumes/shop_data/_data"
 
 
@@ -64,13 +66,6 @@ def create() -> None:
     expect(_of_nodes("role"), ["manager", "worker"])
 
 
-def encrypted() -> None:
-    """See that the overlay uses the kernel's WireGuard."""
-    wait_until(lambda: _of_nodes("overlay") == ["encrypted"] * 2, "`node ls` says encrypted")
-    for machine in MACHINES:
-        expect(len(machine.run("ip -brief link show type wireguard").splitlines()), 1)
-
-
 def root() -> None:
     """Run commands as root on the manager, without a context: push an image."""
     A.run(
@@ -92,6 +87,15 @@ def deploy() -> None:
     command("node activate a")
     with _no_request_lost(A, B) as load:
         wait_until(lambda: {one["node"] for one in load.answers} == {"a", "b"}, "both answer")
+
+
+def encrypted() -> None:
+    """See that those calls went through the kernel's WireGuard."""
+    expect(_of_nodes("overlay"), ["encrypted"] * 2)
+    for machine in MACHINES:
+        expect(len(machine.run("ip -brief link show type wireguard").splitlines()), 1)
+        _device, _peer, received, sent = machine.run("wg show all transfer").split()
+        expect(min(int(received), int(sent)) > HANDSHAKE_BYTES, True)
 
 
 def backup() -> None:
@@ -148,7 +152,7 @@ def uninstall() -> None:
 STEPS: dict[str, Callable[[], None]] = {
     step.__name__.replace("_", "-"): step
     for step in (
-        *(boot, firewall, create, encrypted, root, deploy, backup),
+        *(boot, firewall, create, root, deploy, encrypted, backup),
         *(reboot_worker, reboot_manager, upgrade, uninstall),
     )
 }
