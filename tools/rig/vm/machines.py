@@ -10,7 +10,6 @@ Only they and this process hold the namespace, so it ends with them.
 
 import base64
 import os
-import select
 import shutil
 import signal
 import subprocess
@@ -107,10 +106,8 @@ class Machine:
     def power_off(self) -> None:
         """Cut its power, and wait until QEMU has ended."""
         if pid := self.pid():
-            process = os.pidfd_open(pid)
-            signal.pidfd_send_signal(process, signal.SIGKILL)
-            select.select([process], [], [])
-            os.close(process)
+            os.kill(pid, signal.SIGKILL)
+            wait_until(lambda: not self.pid(), f"{self.name} is off")
 
     def run(self, script: str) -> str:
         """Run lines of shell as root, and return their output. Raises `CannotRun` if one fails."""
