@@ -80,8 +80,8 @@ def deploy() -> None:
     web = laptop.answering(ports=[f"{PORT}:80"], deploy={"mode": "global"})
     # As a container's first process, `sleep` ignores SIGTERM. That prolongs a shutdown.
     db = {"image": IMAGE, "command": ["sleep", "1000000"], "volumes": ["data:/data"]}
-    db["deploy"] = {"placement": {"constraints": ["node.hostname == b"]}}
-    laptop.deploy("shop", {"web": web, "db": db}, volumes={"data": {}})
+    on_b = {"deploy": {"placement": {"constraints": ["node.hostname == b"]}}}
+    laptop.deploy("shop", {"web": web, "db": {**db, **on_b}}, volumes={"data": {}})
     command("node pause a")
     laptop.deploy("single", {"web": laptop.answering()})
     command("node activate a")
