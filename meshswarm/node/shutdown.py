@@ -18,8 +18,8 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-ASK_S = 2.0
-"""How long the init system may take to answer."""
+ASK_S = 5.0
+"""How long the init system may take to answer. It is busiest when a shutdown begins."""
 
 ANSWER_S = 6.0
 """How long the cluster may fail to answer. That is enough for an election; then the host goes."""
@@ -48,7 +48,9 @@ def host_shuts_down() -> bool:
             done = subprocess.run(
                 command, capture_output=True, text=True, timeout=ASK_S, check=False
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except subprocess.TimeoutExpired:
+            log.warning("%s did not say within %g s whether the host shuts down", command[0], ASK_S)
+        except OSError as error:
             log.debug("%s does not say whether the host shuts down: %s", command[0], error)
         else:
             if words.intersection(done.stdout.split()[-1:]):

@@ -38,6 +38,17 @@ def test_a_shutdown_is_told_from_a_restart(
     assert expected == shutdown.host_shuts_down()
 
 
+def test_the_log_says_if_the_init_system_is_too_busy_to_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "systemctl").write_text("#!/bin/sh\nwhile :; do :; done\n")
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(shutdown, "ASK_S", 0.01)
+    assert not shutdown.host_shuts_down()
+    assert "systemctl did not say within 0.01 s whether the host shuts down" in caplog.text
+
+
 def test_the_unit_outwaits_a_shutdown_and_stops_before_the_engine() -> None:
     asking_s = 2 * shutdown.ASK_S + shutdown.ANSWER_S + lifecycle.ANNOUNCE_S
     assert asking_s + shutdown.HAND_OVER_S + lifecycle.HAND_OVER_S < shutdown.SPARE_S
