@@ -97,7 +97,8 @@ def _file_system() -> bytes:
 
 def client(program: str, address: str, *arguments: str, port: int = PORT) -> list[str]:
     """Return the command line of `psql` or `pgbench` for the server at this address."""
-    return [f"{HOME}/bin/{program}", "-h", address, "-p", str(port), "-U", "postgres", *arguments]
+    server = f"--dbname=postgresql://postgres@{address}:{port}/postgres"
+    return [f"{HOME}/bin/{program}", server, *arguments]
 
 
 def _psql(address: str, *arguments: str, port: int = PORT) -> list[str]:
