@@ -36,8 +36,8 @@ from tools.rig import postgres
 from tools.rig.database import NAMES, VOLUME, Database, database_hosts, more_writes, next_server
 from tools.rig.engine import engine_obstacle
 
-MUCH_SCALE = 70
-"""pgbench's scale for about 1 GB of tables."""
+MUCH_SCALE = 25
+"""pgbench's scale for about 330 MB of tables."""
 
 PGBENCH_SCALE, PGBENCH_CLIENTS, PGBENCH_S = 10, 4, 10
 PLAIN_PORT = 5433
