@@ -212,10 +212,7 @@ class Member(Process):
                     if part is not None
                 ]
                 await self._stop.wait()
-                is_removed = self.roles.is_removed
-                await prepare_stop(
-                    self._settings_file, self.agent, self.manager, is_removed=is_removed
-                )
+                await prepare_stop(self._settings_file, self.agent, self.manager, self.roles)
                 for task in running:
                     task.cancel()
         except Exception as error:  # noqa: BLE001 - the world judges what it is
