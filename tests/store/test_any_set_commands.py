@@ -1,4 +1,4 @@
-"""What holds for a volume set after any sequence of commands, sensible or not."""
+"""Check the invariants of a volume set after any sequence of commands, sensible or not."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -100,7 +100,7 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
     """Return the steps that put packages and the build on the host. They touch no running node."""
     steps = []
     if facts.installer and (names := missing_packages(facts)):
-        # What wireguard-tools recommends on Debian is a kernel.
+        # On Debian, wireguard-tools recommends a whole kernel.
         script = _install(facts, names, "--no-install-recommends")
         steps.append(Step(f"install the packages {', '.join(names)}", script, changes_facts=True))
     docker = docker_package(facts.installer, facts.system)

@@ -1,4 +1,4 @@
-"""What a deploy refuses and says about standbys, and the snapshots of releases."""
+"""Test the refusals and notes of a deploy about standbys, and the snapshots of releases."""
 
 import pytest
 from attrs import evolve

@@ -1,4 +1,4 @@
-"""What a user does with two servers, from install to uninstall. Each step checks its result.
+"""Use two servers as a user does, from install to uninstall. Each step checks its result.
 
 `a` is the manager and `b` the worker. The stack `shop` has `web` on both, and `db` on `b`.
 """
