@@ -150,10 +150,14 @@ def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
 
 
 def _writes_shared(service: ServiceSpec, task: TaskSpec) -> bool:
-    return any(
-        is_shared_path(service, path_of(one)) if path_of(one) else _is_on_network(one)
-        for one in task.mounts
-        if not one.read_only
+    return any(is_shared_data(service, one) for one in task.mounts)
+
+
+def is_shared_data(service: ServiceSpec, mount: Mount) -> bool:
+    """Return whether the service writes through this mount to storage that the hosts share."""
+    path = path_of(mount)
+    return not mount.read_only and (
+        is_shared_path(service, path) if path else _is_on_network(mount)
     )
 
 

@@ -46,6 +46,10 @@ class BackupSpec:
     """The name of the node whose volume is saved; None for the only node that has it."""
     to: str | None = None
     """The name of the node that keeps the backups; None for the node with the data."""
+    restore: tuple[str, ...] = ()
+    """The command that imports the dump after a restore, before `service` gets traffic."""
+    rebuilds: tuple[str, ...] = ()
+    """The volumes and paths of `service` that start empty for that command."""
 
 
 @frozen(kw_only=True)

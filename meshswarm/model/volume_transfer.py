@@ -1,8 +1,9 @@
 """Define a transfer: a move, restore or backup of volumes during which their tasks are stopped."""
 
+from collections.abc import Mapping
 from enum import Enum
 
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 
 from meshswarm.ids import NodeId, Version
 
@@ -74,6 +75,10 @@ class VolumeTransfer:
     started_at_ms: int = 0
     advanced_at_ms: int = 0
     """When the phase began, or data arrived last. Deadlines count from here."""
+    folders: Mapping[str, str] = field(default=Factory(dict), hash=False)
+    """In a restore, the path on the host of each name whose data lies outside the engine."""
+    keeps_aside: bool = False
+    """Whether a restore keeps the data that it replaces (`aside_name`)."""
     version: Version = field(default=Version(0))
 
     @property
@@ -100,3 +105,8 @@ class VolumeTransfer:
 def staged_name(volume: str, transfer_id: str) -> str:
     """Return the name of the volume from which a restore takes the new content."""
     return f"{volume}.restore-{transfer_id}"
+
+
+def aside_name(volume: str, transfer_id: str) -> str:
+    """Return the volume or path in which a restore keeps the data that it has replaced."""
+    return f"{volume}.before-{transfer_id}"

@@ -17,6 +17,7 @@ from meshswarm.store.handlers import (
     agents,
     alerts,
     autoscale,
+    backups,
     configs,
     credentials,
     docker_objects,
@@ -45,6 +46,7 @@ from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
+from meshswarm.store.topics import backups as backup_commands
 from meshswarm.store.topics import credentials as credential_commands
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import docker_swarm as docker_swarm_commands
@@ -292,6 +294,20 @@ REGISTRY: Mapping[type, Row] = {
     member_commands.SetMemberAddress: Row(
         members.set_member_address, "{node_id} has the address {address}"
     ),
+    # Backups: users begin them, and the leader carries them out
+    backup_commands.PutBackupPlan: Row(backups.put_plan, "change the settings of backups"),
+    backup_commands.BeginBackup: Row(backups.begin_backup, "begin a backup"),
+    backup_commands.RecordPart: Row(
+        backups.record_part, lambda c, _: f"record {c.part.name} in backup {c.backup}"
+    ),
+    backup_commands.EndBackup: Row(backups.end_backup, "end backup {id}"),
+    backup_commands.ForgetBackups: Row(
+        backups.forget_backups, lambda c, _: f"forget {count(len(c.ids), 'backup')}"
+    ),
+    backup_commands.BeginRestores: Row(
+        backups.begin_restores, lambda c, _: f"begin {count(len(c.restores), 'restore')}"
+    ),
+    backup_commands.AdvanceRestore: Row(backups.advance_restore, "restore {id} is {phase}"),
     # Controllers
     commands.SetNodeState: Row(placements.set_node_state, "node {node_id} {state}{message}"),
     commands.CreateTask: Row(placements.create_task, say.create_task, place_tasks),

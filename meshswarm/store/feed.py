@@ -14,6 +14,7 @@ from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
+from meshswarm.model.backup import Backup, BackupPlan, Restore
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -83,6 +84,9 @@ class Delta:
     owners: tuple[Owner, ...] = ()
     stack_revisions: tuple[StackRevision, ...] = ()
     volume_sets: tuple[VolumeSet, ...] = ()
+    backup_plans: tuple[BackupPlan, ...] = ()
+    backups: tuple[Backup, ...] = ()
+    restores: tuple[Restore, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

@@ -9,6 +9,7 @@ from attrs import frozen
 
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
+from meshswarm.model.backup import PLAN, Backup, BackupPlan, Restore
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -71,6 +72,9 @@ class Table(Enum):
     OWNERS = "owners"
     STACK_REVISIONS = "stack_revisions"
     VOLUME_SETS = "volume_sets"
+    BACKUP_PLANS = "backup_plans"
+    BACKUPS = "backups"
+    RESTORES = "restores"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -99,6 +103,9 @@ PlainRow = (
     | Owner
     | StackRevision
     | VolumeSet
+    | BackupPlan
+    | Backup
+    | Restore
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -152,5 +159,8 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.OWNERS: PlainTable(Owner, attrgetter("key")),
     Table.STACK_REVISIONS: PlainTable(StackRevision, attrgetter("key")),
     Table.VOLUME_SETS: PlainTable(VolumeSet, attrgetter("id")),
+    Table.BACKUP_PLANS: PlainTable(BackupPlan, lambda _: PLAN),
+    Table.BACKUPS: PlainTable(Backup, attrgetter("id")),
+    Table.RESTORES: PlainTable(Restore, attrgetter("id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

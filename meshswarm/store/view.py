@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
+from meshswarm.model.backup import Backup, BackupPlan, Restore
 from meshswarm.model.cluster_lock import ClusterLock
 from meshswarm.model.config import Config
 from meshswarm.model.credential import Credential
@@ -117,6 +118,11 @@ class View:
     node_pools: Map[str, NodePool] = Map()
     owners: Map[str, Owner] = Map()
     """By `KIND/NAME`."""
+    backup_plans: Map[str, BackupPlan] = Map()
+    """At most one row, under the key `plan`."""
+    backups: Map[str, Backup] = Map()
+    restores: Map[str, Restore] = Map()
+    """Restores and drills, by id."""
     volume_sets: Map[str, VolumeSet] = Map()
     """The volumes that have a standby, by the id of their set."""
     stack_revisions: Map[str, StackRevision] = Map()

@@ -28,6 +28,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.alert import SEALED_RECEIVER
+from meshswarm.model.backup import SEALED_REPOSITORY
 from meshswarm.model.config import Config
 from meshswarm.model.docker_swarm import SEALED_TOKEN
 from meshswarm.model.entry import SEALED_ACCOUNT, SEALED_CERTIFICATE
@@ -146,7 +147,8 @@ class SecretEncryption:
             return row.data
         # Clients can read sealed logins and private keys, and could store a copy as a secret.
         prefixes = (SEALED_PREFIX, SEALED_CERTIFICATE, SEALED_RECEIVER)
-        if row.name in (SEALED_ACCOUNT, SEALED_TOKEN) or row.name.startswith(prefixes):
+        names = (SEALED_ACCOUNT, SEALED_TOKEN, SEALED_REPOSITORY)
+        if row.name in names or row.name.startswith(prefixes):
             raise Invalid(f"the name of secret {row.name!r} is reserved")
         sealed = row.sealed if isinstance(row, Secret) else row.data
         return self.unsealed(row.name, sealed, row.key_id)

@@ -69,7 +69,7 @@ FIELDS: Mapping[type, Reach] = {
     file.FileUse: Reach("target uid gid mode version form is_template", stacks="kind source"),
     file.Reload: Reach("signal"),
     Dependency: Reach("condition is_required restarts", stacks="service"),
-    BackupSpec: Reach("before keep node to", stacks="volume service"),
+    BackupSpec: Reach("before restore rebuilds keep node to", stacks="volume service"),
     placement.Placement: Reach("strategy spread_over max_skew max_replicas_per_node affinities"),
     placement.Affinity: Reach(stacks="service is_apart is_required"),
     service.Constraint: Reach("key comparison value"),

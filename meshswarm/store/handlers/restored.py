@@ -7,6 +7,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict
 from meshswarm.ids import node_id_of
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
+from meshswarm.store.handlers.backups import hold
 from meshswarm.store.handlers.members import import_members
 from meshswarm.store.topics.members import BeginAnew, ImportMembers
 from meshswarm.store.transaction import Transaction
@@ -48,6 +49,7 @@ def begin_anew(transaction: Transaction, command: BeginAnew) -> Effects:
         copy = command.secrets_keys.get(key_id)
         sealed_for = {} if copy is None else {own: copy}
         transaction.put_secrets_key(evolve(row, sealed_for=sealed_for))
+    hold(transaction)
     return import_members(transaction, ImportMembers(members=(command.manager,)))
 
 

@@ -68,11 +68,6 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
             raise Conflict(f"{title_of(view, known)} is {known.phase.value}")
         return _put(transaction, evolve(known, advanced_at_ms=view.clock_ms))
     _check_form(command)
-    _check_nodes(view, command)
-    _check_users(view, command)
-    over = [row for row in view.volume_transfers.values() if row.phase.is_over]
-    for old in sorted(over, key=lambda row: (row.version, row.id))[: 1 - MAX_TRANSFERS]:
-        transaction.drop_row(Table.VOLUME_TRANSFERS, old.id)
     row = VolumeTransfer(
         id=command.id,
         kind=command.kind,
@@ -80,8 +75,19 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         source=command.source,
         target=command.target,
         replaces=command.replaces,
-        started_at_ms=view.clock_ms,
     )
+    return add(transaction, row)
+
+
+def add(transaction: Transaction, row: VolumeTransfer) -> Effects:
+    """Add a new transfer, unless its nodes or the users of its volumes forbid that."""
+    view = transaction.view
+    row = evolve(row, started_at_ms=view.clock_ms)
+    _check_nodes(view, row)
+    _check_users(view, row)
+    over = [row for row in view.volume_transfers.values() if row.phase.is_over]
+    for old in sorted(over, key=lambda row: (row.version, row.id))[: 1 - MAX_TRANSFERS]:
+        transaction.drop_row(Table.VOLUME_TRANSFERS, old.id)
     is_backup = row.kind is TransferKind.BACKUP
     return _enter(transaction, row, TransferPhase.STOPPING if is_backup else row.phase)
 
@@ -96,39 +102,39 @@ def _check_form(command: BeginTransfer) -> None:
         raise Invalid("a move has two different nodes, and a restore or backup has one")
 
 
-def _check_nodes(view: View, command: BeginTransfer) -> None:
+def _check_nodes(view: View, new: VolumeTransfer) -> None:
     hint = "meshswarm volume moves"
     if len(unfinished(view)) >= MAX_TRANSFERS:
         raise Conflict(f"{MAX_TRANSFERS} transfers of volumes are unfinished, the limit", hint=hint)
-    for node_id in (command.source, command.target):
+    for node_id in (new.source, new.target):
         node = view.nodes.get(node_id)
         if node is None or node.state is NodeState.DOWN:
             state = "has left the cluster" if node is None else "is down"
             raise Conflict(f"{name_of(view, node_id)} {state}", hint="meshswarm node ls")
-        for name in command.names:
+        for name in new.names:
             if (other := transfer_using(view, node_id, name)) is not None:
                 raise Conflict(f"{title_of(view, other)} is not finished", hint=hint)
 
 
-def _check_users(view: View, command: BeginTransfer) -> None:
-    names = ", ".join(command.names)
-    for task in tasks_using(view, command.source, command.names):
+def _check_users(view: View, new: VolumeTransfer) -> None:
+    names = ", ".join(new.names)
+    for task in tasks_using(view, new.source, new.names):
         if task.service_id in view.runs and task.is_live:
             raise Conflict(
                 f"the job {task.service_name} is using {names}",
                 hint="wait until its run has ended, or cancel the run: meshswarm job ls",
             )
-    in_sets = [name for name in command.names if name in sets_by_volume(view)]
-    if in_sets and command.kind is TransferKind.MOVE:
+    in_sets = [name for name in new.names if name in sets_by_volume(view)]
+    if in_sets and new.kind is TransferKind.MOVE:
         raise Conflict(f"{in_sets[0]} has a standby, and moves only together with its set")
     for name in in_sets:
-        check_restore(view, name, command.target)
-    if command.kind is TransferKind.MOVE:
-        there = [row.key for row in bound_by(view, command.target, set(command.names))]
-        there += [task.name for task in tasks_using(view, command.target, command.names)]
+        check_restore(view, name, new.target)
+    if new.kind is TransferKind.MOVE:
+        there = [row.key for row in bound_by(view, new.target, set(new.names))]
+        there += [task.name for task in tasks_using(view, new.target, new.names)]
         if there:
             raise Conflict(
-                f"{name_of(view, command.target)} has its own {names}, with the data of {there[0]}",
+                f"{name_of(view, new.target)} has its own {names}, with the data of {there[0]}",
                 hint="choose another node, or remove that volume first: meshswarm volume ls",
             )
 

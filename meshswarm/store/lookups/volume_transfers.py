@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
+from meshswarm.model.host_data import path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
@@ -31,12 +32,12 @@ def transfer_using(view: View, node_id: NodeId, name: str) -> VolumeTransfer | N
 
 
 def mounted_on(view: View, node_id: NodeId, spec: TaskSpec, service: str, slot: str) -> set[str]:
-    """Return the named volumes that a task of the slot mounts if it runs on the node."""
+    """Return the named volumes and paths that a task of the slot mounts if it runs on the node."""
     values = {".Node.ID": node_id, ".Node.Hostname": name_of(view, node_id)}
     return {
-        partly_filled(name_for(mount.source, service, slot), values)
+        partly_filled(name_for(source, service, slot), values)
         for mount in spec.mounts
-        if mount.kind is MountKind.VOLUME and mount.source
+        if (source := mount.source if mount.kind is MountKind.VOLUME else path_of(mount))
     }
 
 

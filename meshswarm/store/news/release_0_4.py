@@ -2,6 +2,7 @@
 
 from typing import get_args
 
+from meshswarm.model import backup
 from meshswarm.model import volume_set as sets
 from meshswarm.model.alert import LATER_KINDS, AlertKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
@@ -18,8 +19,11 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import DesiredState
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.backups import BackupCommand
 from meshswarm.store.topics.entry import PutAddressMove
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.nodes import AnnounceShutdown
@@ -84,4 +88,14 @@ NEWS |= News(
     | {sets.Takeover, sets.TakeoverKind, sets.Switch, *get_args(VolumeSetCommand)},
     attributes={ServiceSpec: frozenset({"standby"}), NodeDescription: frozenset({"volume_pool"})},
     tables=frozenset({Table.VOLUME_SETS}),
+)
+
+NEWS |= News(
+    classes=frozenset({backup.BackupPlan, backup.Keep, backup.Backup, backup.Part, backup.PartKind})
+    | {backup.Restore, backup.RestorePhase, backup.Import, *get_args(BackupCommand)},
+    attributes={
+        BackupSpec: frozenset({"restore", "rebuilds"}),
+        VolumeTransfer: frozenset({"folders", "keeps_aside"}),
+    },
+    tables=frozenset({Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES}),
 )

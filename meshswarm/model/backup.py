@@ -1,0 +1,222 @@
+"""Define backups in a restic repository: the cluster's plan, each backup, and each restore.
+
+`docs/internals/backups.md` explains how the parts work together.
+"""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from enum import Enum
+
+from attrs import Factory, field, frozen
+from attrs.validators import and_, ge, le
+
+from meshswarm.ids import NodeId, Version
+
+PLAN = "plan"
+"""The key of the only plan."""
+
+SEALED_REPOSITORY = "meshswarm backup repository"
+"""The name under which the repository's credentials are sealed. No secret can have it."""
+
+EXCLUDE = "meshswarm.backup.exclude"
+"""The label of a service that lists, with commas, its volumes and paths that get no backup."""
+
+DRILL = "meshswarm.backup.drill"
+"""The label that says whether a drill starts the service: `true` or `false`."""
+
+TRIAL = "meshswarm.backup.trial"
+"""The label of a temporary service that runs on restored data. Its value is the restore's id."""
+
+MAX_KEEP = 100
+"""How many backups each rule of a `Keep` may ask for."""
+
+_AMOUNT = and_(ge(0), le(MAX_KEEP))
+
+
+@frozen(kw_only=True)
+class Keep:
+    """The backups that stay: the last ones, and the newest of some days, weeks and months."""
+
+    last: int = field(default=3, validator=_AMOUNT)
+    daily: int = field(default=7, validator=_AMOUNT)
+    weekly: int = field(default=4, validator=_AMOUNT)
+    monthly: int = field(default=6, validator=_AMOUNT)
+
+
+@frozen(kw_only=True)
+class BackupPlan:
+    """Where and when the cluster makes its backups."""
+
+    repository: str
+    """The repository's address for people, without a password."""
+    repository_id: str
+    series: str
+    """Marks the backups of this cluster, and of the clusters that were restored from it."""
+    sealed: bytes = field(repr=False)
+    """The `Credentials`, encrypted like a secret."""
+    key_id: str
+    schedule: str = "0 4 * * *"
+    """A cron expression; empty if only `backup run` makes backups."""
+    drills: str = "0 6 * * 0"
+    """A cron expression; empty if only `backup drill` makes drills."""
+    timezone: str = "UTC"
+    keep: Keep | None = Keep()
+    """None if the cluster never deletes anything from the repository."""
+    is_enabled: bool = True
+    """Whether the schedules apply."""
+    is_held: bool = False
+    """Whether the cluster was restored, and the original one may still run. Then it sends no
+    alerts, starts no scheduled jobs and does not write to the repository."""
+    since_ms: int = 0
+    """When the schedules began to apply."""
+    drilled_at_ms: int = 0
+    version: Version = field(default=Version(0))
+
+
+class PartKind(Enum):
+    """The content of one snapshot in the repository."""
+
+    DATA = "data"
+    """A volume, or a path of a host."""
+    IMAGES = "images"
+    STATE = "state"
+
+
+@frozen(kw_only=True)
+class Part:
+    """One snapshot of a backup, or the reason why it was not made."""
+
+    kind: PartKind
+    name: str
+    """The volume or path; for the other kinds, the kind's value."""
+    node: str = ""
+    """The name of the node that was read; empty for data that the nodes share."""
+    slots: tuple[str, ...] = ()
+    """The slots that had this data, as `SERVICE.SLOT`."""
+    snapshot: str = ""
+    """The id in the repository; empty if the part has failed."""
+    is_archive: bool = False
+    """Whether the snapshot has one tar file, because only the engine could read the volume."""
+    size_bytes: int = 0
+    added_bytes: int = 0
+    """How much of it the repository did not have."""
+    has_shrunk: bool = False
+    """Whether it has lost nearly all of its size since the last part that had not."""
+    is_torn: bool = False
+    """Whether files changed while they were read, so that they may not fit together."""
+    failure: str = ""
+
+    @property
+    def key(self) -> tuple[PartKind, str, str]:
+        """Return what is unique among the parts of one backup."""
+        return self.kind, self.name, self.node if self.kind is PartKind.DATA else ""
+
+
+@frozen(kw_only=True)
+class Backup:
+    """One backup of the whole cluster."""
+
+    id: str
+    """The time of its start, such as `20300131T040000Z`."""
+    started_at_ms: int
+    ended_at_ms: int = 0
+    """0 while the backup is under way."""
+    accepts_sizes: bool = False
+    """Whether a user has said that data which has shrunk is as it should be."""
+    parts: tuple[Part, ...] = ()
+    failure: str = ""
+    """Why the backup ended early."""
+    untidy: str = ""
+    """Why old backups could not be removed afterwards."""
+    version: Version = field(default=Version(0))
+
+    @property
+    def failures(self) -> list[str]:
+        """Return a sentence for each thing that is missing from the backup."""
+        parts = (f"{one.name}: {one.failure}" for one in self.parts if one.failure)
+        return [self.failure, *parts] if self.failure else list(parts)
+
+    @property
+    def is_whole(self) -> bool:
+        """Return whether the backup has ended with all its parts."""
+        return bool(self.ended_at_ms) and not self.failures
+
+
+@frozen(kw_only=True)
+class Import:
+    """A command that reads a dump into a service, before that service gets traffic."""
+
+    service: str
+    command: tuple[str, ...]
+
+
+class RestorePhase(Enum):
+    """How far a restore is. A new leader takes an open restore back to `FETCHING`."""
+
+    FETCHING = "fetching"
+    TRYING = "trying"
+    """Temporary services run on the fetched data, without a network."""
+    SWAPPING = "swapping"
+    """A transfer of volumes puts the data in place."""
+    CLEANING = "cleaning"
+    OVER = "over"
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether the restore has touched neither a running task nor its data."""
+        return self in (RestorePhase.FETCHING, RestorePhase.TRYING)
+
+
+@frozen(kw_only=True)
+class Restore:
+    """The way of some data from a backup onto a node. A drill removes the data again."""
+
+    id: str
+    title: str
+    """The services or the data, for people."""
+    backup: str
+    node_id: NodeId
+    is_drill: bool = False
+    parts: tuple[Part, ...] = ()
+    empties: tuple[str, ...] = ()
+    """The volumes and paths that start empty."""
+    folders: Mapping[str, str] = Factory(dict)
+    """The path on the host of each name whose data lies outside the engine."""
+    replaces: NodeId | None = None
+    """The lost node whose slots get the data."""
+    slots: tuple[str, ...] = ()
+    """The slots that use the data."""
+    trials: tuple[str, ...] = ()
+    """The slots that are started on the data first. A drill without any only reads the data."""
+    imports: tuple[Import, ...] = ()
+    phase: RestorePhase = RestorePhase.FETCHING
+    attempt: int = 0
+    failure: str = ""
+    started_at_ms: int = 0
+    ended_at_ms: int = 0
+    version: Version = field(default=Version(0))
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Return the volumes and paths that get new content."""
+        return (*(one.name for one in self.parts if one.kind is PartKind.DATA), *self.empties)
+
+    @property
+    def staging(self) -> str:
+        """Return the id of this attempt's data, which is also the id of its transfer."""
+        return f"{self.id}-{self.attempt}"
+
+    @property
+    def is_over(self) -> bool:
+        """Return whether nothing is left to do."""
+        return self.phase is RestorePhase.OVER
+
+
+def backup_id(started_at_ms: int) -> str:
+    """Return the id of the backup that starts at this time."""
+    return f"{datetime.fromtimestamp(started_at_ms // 1_000, UTC):%Y%m%dT%H%M%SZ}"
+
+
+def trial_name(slot: str, restore_id: str) -> str:
+    """Return the name of the temporary service that stands in for a slot."""
+    return f"{slot.rpartition('.')[0][-45:].lstrip('_.-')}-trial-{restore_id}"

@@ -1,0 +1,90 @@
+"""Define the calls with which agents write to a restic repository and read from it."""
+
+from collections.abc import Mapping
+
+from attrs import Factory, field, frozen
+
+from meshswarm.ids import TaskId
+from meshswarm.model.backup import Part, Restore
+
+OPEN, CHECK, UNLOCK = "repository.open", "repository.check", "repository.unlock"
+SAVE, FETCH = "repository.save", "repository.fetch"
+EXECUTE, DISCARD = "repository.execute", "repository.discard"
+"""The methods of agents. Each is a stream, so that its work ends when its caller is gone."""
+
+
+@frozen(kw_only=True)
+class Repository:
+    """Everything that restic needs to open a repository."""
+
+    url: str = field(repr=False)
+    password: bytes = field(repr=False)
+    key_hint: str = ""
+    """The id of the repository's key that the password opens."""
+    variables: Mapping[str, str] = field(default=Factory(dict), repr=False)
+    """The login for the storage, such as `AWS_ACCESS_KEY_ID`."""
+    ssh_key: bytes = field(default=b"", repr=False)
+    known_hosts: bytes = b""
+    ca_certificate: bytes = b""
+
+
+@frozen(kw_only=True)
+class Credentials:
+    """The sealed part of a plan."""
+
+    repository: Repository
+    """The access for nodes. Its password opens the repository, but not the cluster's state."""
+    passphrase: bytes = field(repr=False)
+    """The user's passphrase, which opens both. Workers never get it."""
+
+
+@frozen(kw_only=True)
+class OpenOrder:
+    """The request to open a repository with the user's passphrase, and to create it if needed."""
+
+    repository: Repository
+    series: str
+
+
+@frozen(kw_only=True)
+class Opened:
+    """The answer to `OpenOrder`."""
+
+    repository: Repository
+    """The access for nodes."""
+    repository_id: str
+    is_new: bool
+
+
+@frozen(kw_only=True)
+class TaskCommand:
+    """A command to run in a task."""
+
+    task_id: TaskId
+    argv: tuple[str, ...]
+    timeout_s: float
+
+
+@frozen(kw_only=True)
+class SaveOrder:
+    """The request to save parts that belong together. The answers are the finished parts."""
+
+    repository: Repository
+    tags: tuple[str, ...]
+    parts: tuple[Part, ...]
+    before: Mapping[str, TaskCommand] = Factory(dict)
+    """The command that writes a dump, by the name of the volume that gets the dump."""
+    volume_sets: Mapping[str, str] = Factory(dict)
+    """The set of each volume that can be read from a snapshot."""
+    rebuilt: tuple[str, ...] = ()
+    """The data that a dump replaces, so that its files need not fit together."""
+    images: tuple[str, ...] = ()
+    """The digests for the part with the images."""
+
+
+@frozen(kw_only=True)
+class FetchOrder:
+    """The request to fetch the data of a restore, and to put it beside the present data."""
+
+    repository: Repository
+    restore: Restore

@@ -1,0 +1,234 @@
+"""Carry out the commands about backups in a repository, and about restores from them.
+
+*Invariant:* a restore touches live data only through the transfer that its present attempt begins.
+"""
+
+import re
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.model.backup import (
+    PLAN,
+    Backup,
+    Part,
+    PartKind,
+    Restore,
+    RestorePhase,
+    backup_id,
+    trial_name,
+)
+from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
+from meshswarm.store.handlers import volume_transfers as transfers
+from meshswarm.store.handlers.volume_sets import put_set, without_volumes
+from meshswarm.store.lookups.backups import (
+    RESUME,
+    backup_under_way,
+    check_target,
+    find_plan,
+    newest_first,
+    plan_of,
+    restores_under_way,
+)
+from meshswarm.store.topics import backups as commands
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_BACKUPS = 1_000
+"""How many backups the cluster lists. Beyond that it forgets the oldest, and deletes nothing."""
+
+MAX_PARTS = 1_000
+"""How many parts a backup may have, and how many restores may be under way."""
+
+KEPT_RESTORES = 32
+MAX_MESSAGE = 600
+
+LOST = "its snapshot is no longer in the repository"
+
+_ID = re.compile(r"[a-z0-9]{1,10}")
+_PHASES = list(RestorePhase)
+
+
+def put_plan(transaction: Transaction, command: commands.PutBackupPlan) -> Effects:
+    """Write the plan."""
+    view, plan, present = transaction.view, command.plan, plan_of(transaction.view)
+    if plan.key_id not in view.secrets_keys:
+        raise Invalid("the repository's credentials are not encrypted with the cluster's key")
+    if plan.version != (present.version if present else 0):
+        raise Conflict("the settings of backups have changed meanwhile", hint="try again")
+    if present is not None and present.repository_id != plan.repository_id:
+        if backup_under_way(view) or restores_under_way(view):
+            raise Conflict(
+                f"a backup, restore or drill is using {present.repository}",
+                hint="wait for its end, or run `meshswarm backup cancel`",
+            )
+        for table, rows in ((Table.BACKUPS, view.backups), (Table.RESTORES, view.restores)):
+            for key in sorted(rows):
+                transaction.drop_row(table, key)
+    transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, since_ms=view.clock_ms))
+    return ()
+
+
+def hold(transaction: Transaction) -> None:
+    """Put a restored cluster on hold, and end the work that the original one had under way."""
+    view = transaction.view
+    if (plan := plan_of(view)) is None:
+        return
+    transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, is_held=True))
+    if (backup := backup_under_way(view)) is not None:  # the state is the last part of a backup
+        transaction.put_row(Table.BACKUPS, backup.id, evolve(backup, ended_at_ms=view.clock_ms))
+    for row in restores_under_way(view):
+        why = "the cluster itself was restored"
+        _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=why))
+
+
+def begin_backup(transaction: Transaction, command: commands.BeginBackup) -> Effects:
+    """Add a backup, which the leader then makes."""
+    view, earlier = transaction.view, newest_first(transaction.view)
+    if find_plan(view).is_held:
+        raise Conflict("this cluster was restored, and writes no backups yet", hint=RESUME)
+    if (other := backup_under_way(view)) is not None:
+        raise Conflict(f"the backup {other.id} is under way", hint="meshswarm backup ls")
+    at_ms = max(view.clock_ms, earlier[0].started_at_ms + 1_000 if earlier else 0)
+    row = Backup(id=backup_id(at_ms), started_at_ms=at_ms, accepts_sizes=command.accepts_sizes)
+    for old in earlier[MAX_BACKUPS - 1 :]:
+        transaction.drop_row(Table.BACKUPS, old.id)
+    transaction.put_row(Table.BACKUPS, row.id, row)
+    return ((row.id, "started"),)
+
+
+def record_part(transaction: Transaction, command: commands.RecordPart) -> Effects:
+    """Add the part, in place of that of an earlier attempt."""
+    row = _open_backup(transaction.view, command.backup)
+    part = evolve(command.part, failure=command.part.failure[:MAX_MESSAGE])
+    others = [one for one in row.parts if one.key != part.key]
+    if len(others) >= MAX_PARTS and part.kind is PartKind.DATA:
+        raise Invalid(f"a backup has at most {MAX_PARTS} volumes and paths")
+    transaction.put_row(Table.BACKUPS, row.id, evolve(row, parts=(*others, part)))
+    return ()
+
+
+def end_backup(transaction: Transaction, command: commands.EndBackup) -> Effects:
+    """Record the end of a backup."""
+    row = evolve(
+        _open_backup(transaction.view, command.id),
+        ended_at_ms=transaction.view.clock_ms,
+        failure=command.failure[:MAX_MESSAGE],
+        untidy=command.untidy[:MAX_MESSAGE],
+    )
+    transaction.put_row(Table.BACKUPS, row.id, row)
+    return ()
+
+
+def _open_backup(view: View, key: str) -> Backup:
+    row = view.backups.get(key)
+    if row is None or row.ended_at_ms:
+        raise Conflict(f"the backup {key:.100} is not under way", hint="meshswarm backup ls")
+    return row
+
+
+def forget_backups(transaction: Transaction, command: commands.ForgetBackups) -> Effects:
+    """Bring the list in line with the repository."""
+    lost = set(command.lost)
+
+    def checked(part: Part) -> Part:
+        return evolve(part, snapshot="", failure=LOST) if part.snapshot in lost else part
+
+    for row in newest_first(transaction.view):
+        if row.id in command.ids:
+            transaction.drop_row(Table.BACKUPS, row.id)
+        elif (parts := tuple(map(checked, row.parts))) != row.parts:
+            transaction.put_row(Table.BACKUPS, row.id, evolve(row, parts=parts))
+    return ()
+
+
+def begin_restores(transaction: Transaction, command: commands.BeginRestores) -> Effects:
+    """Add restores, which the leader then carries out."""
+    view, plan = transaction.view, find_plan(transaction.view)
+    others = restores_under_way(view)
+    if len(others) + len(command.restores) > MAX_PARTS:
+        raise Conflict(f"at most {MAX_PARTS} restores can be under way")
+    for row in command.restores:
+        _check_new(view, row, others)
+    over = sorted(view.restores.values(), key=lambda row: (row.started_at_ms, row.id))
+    outdated = [row for row in over if row.is_over and not row.is_drill][:-KEPT_RESTORES]
+    if any(row.is_drill for row in command.restores):
+        outdated = [row for row in over if row.is_drill]
+        transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, drilled_at_ms=view.clock_ms))
+    for row in outdated:
+        transaction.drop_row(Table.RESTORES, row.id)
+    for row in command.restores:
+        _put(transaction, evolve(row, started_at_ms=view.clock_ms))
+    return ()
+
+
+def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
+    if not _ID.fullmatch(row.id) or row.id in view.restores:
+        raise Invalid(f"{row.id!r:.100} is not a new id of a restore")
+    if row.backup not in view.backups:
+        raise NotFound(f"there is no backup {row.backup:.100}", hint="meshswarm backup ls")
+    for other in (one for one in others if one.is_drill == row.is_drill):
+        is_same = {*row.slots} & {*other.slots} or (
+            row.node_id == other.node_id and {*row.names} & {*other.names}
+        )
+        if row.is_drill or is_same:
+            raise Conflict(
+                f"a {'drill' if row.is_drill else 'restore'} of {other.title} is under way",
+                hint="`meshswarm backup status` shows it, and `meshswarm backup cancel` ends it",
+            )
+    if not row.is_drill:
+        check_target(view, row)
+
+
+def advance_restore(transaction: Transaction, command: commands.AdvanceRestore) -> Effects:
+    """Take a restore to its next phase."""
+    view, phase = transaction.view, command.phase
+    row = view.restores.get(command.id)
+    if row is None or row.attempt != command.attempt:
+        raise Conflict(f"attempt {command.attempt} of restore {command.id:.100} is outdated")
+    if phase is RestorePhase.FETCHING and row.phase.is_open:
+        return _put(transaction, evolve(row, phase=phase, attempt=row.attempt + 1))
+    transfer = view.volume_transfers.get(row.staging)
+    if _PHASES.index(phase) <= _PHASES.index(row.phase) or (transfer and transfer.phase.is_open):
+        raise Conflict(f"the restore of {row.title} is {row.phase.value}")
+    if phase is RestorePhase.SWAPPING:
+        _swap(transaction, row)
+    elif phase is RestorePhase.OVER:
+        row = evolve(row, ended_at_ms=view.clock_ms)
+        for slot in row.trials:
+            transaction.drop_row(Table.HELD_VOLUMES, f"{trial_name(slot, row.id)}.1")
+    failure = row.failure or command.failure[:MAX_MESSAGE]
+    return _put(transaction, evolve(row, phase=phase, failure=failure))
+
+
+def _swap(transaction: Transaction, row: Restore) -> None:
+    """Begin the transfer. A set whose owner is lost ends here, and is formed anew afterwards."""
+    view = transaction.view
+    check_target(view, row)
+    if row.replaces is not None:
+        names = {name for one in view.volume_sets.values() for name in _of(one.volumes, row)}
+        for ended in without_volumes(view, row.replaces, names, deletes=False, force=True):
+            put_set(transaction, ended)
+    transfer = VolumeTransfer(
+        id=row.staging,
+        kind=TransferKind.RESTORE,
+        names=row.names,
+        source=row.node_id,
+        target=row.node_id,
+        replaces=row.replaces,
+        folders=row.folders,
+        keeps_aside=True,
+    )
+    transfers.add(transaction, transfer)
+
+
+def _of(volumes: frozenset[str], row: Restore) -> frozenset[str]:
+    """Return all volumes of a set if the restore has one of them."""
+    return frozenset() if volumes.isdisjoint(row.names) else volumes
+
+
+def _put(transaction: Transaction, row: Restore) -> Effects:
+    transaction.put_row(Table.RESTORES, row.id, row)
+    return ()

@@ -1,0 +1,272 @@
+"""Find the cluster's data, the backups that have it, and the troubles of these backups."""
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from itertools import islice
+from typing import Literal
+
+from attrs import frozen
+
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats import cron
+from meshswarm.formats.placeholders import partly_filled
+from meshswarm.formats.wording import listed, size
+from meshswarm.ids import NodeId
+from meshswarm.model.backup import (
+    EXCLUDE,
+    PLAN,
+    TRIAL,
+    Backup,
+    BackupPlan,
+    Part,
+    PartKind,
+    Restore,
+    trial_name,
+)
+from meshswarm.model.host_data import is_shared_data, is_within, path_of
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_set import CopyState
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    *(Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES),
+    *(Table.NODES, Table.SERVICES, Table.JOBS, Table.HELD_VOLUMES, Table.VOLUME_SETS),
+)
+"""The tables that these lookups read."""
+
+RESUME = "once the original cluster is gone: meshswarm backup resume"
+
+GRACE_MS = 3_600_000
+"""A backup is old this long after the second scheduled time that gave no whole backup."""
+
+
+@frozen(kw_only=True)
+class Data:
+    """A volume or path with data."""
+
+    name: str
+    node_id: NodeId | None
+    """The node that has it; None if the nodes share it."""
+    node: str
+    """That node's name."""
+    slots: tuple[str, ...]
+    """The slots that have used it, as `SERVICE.SLOT`."""
+    services: tuple[str, ...]
+    """The services and jobs that mount it now."""
+    is_excluded: bool = False
+
+
+@frozen(kw_only=True)
+class Trouble:
+    """A reason not to rely on the backups, with the command that helps."""
+
+    kind: Literal["failed", "old", "shrunk", "drill"]
+    subject: str
+    text: str
+    command: str
+
+
+def plan_of(view: View) -> BackupPlan | None:
+    """Return the plan; None if backups were never enabled."""
+    return view.backup_plans.get(PLAN)
+
+
+def find_plan(view: View) -> BackupPlan:
+    """Return the plan. Raises `NotFound`."""
+    if (plan := plan_of(view)) is None:
+        raise NotFound(
+            "the cluster has no repository for backups", hint="meshswarm backup enable REPOSITORY"
+        )
+    return plan
+
+
+def is_held(view: View) -> bool:
+    """Return whether the cluster was restored, and must not act as the original one yet."""
+    return (plan := plan_of(view)) is not None and plan.is_held
+
+
+def newest_first(view: View) -> list[Backup]:
+    """Return all backups, including one that is under way."""
+    return sorted(view.backups.values(), key=lambda row: row.id, reverse=True)
+
+
+def backup_under_way(view: View) -> Backup | None:
+    """Return the backup that has not ended, if any."""
+    return next((row for row in view.backups.values() if not row.ended_at_ms), None)
+
+
+def restores_under_way(view: View) -> list[Restore]:
+    """Return the restores and drills that are not over, by id."""
+    return [row for _, row in sorted(view.restores.items()) if not row.is_over]
+
+
+def time_of(view: View, at_ms: int) -> str:
+    """Return a time by the clock of the schedule, such as `2030-01-31 04:00 UTC`."""
+    zone = cron.zone_named(find_plan(view).timezone)
+    return f"{datetime.fromtimestamp(at_ms // 1_000, zone):%Y-%m-%d %H:%M %Z}"
+
+
+def spec_named(view: View, name: str) -> ServiceSpec | None:
+    """Return the spec of the job or service with this name, if there is one."""
+    job, service = view.job_named(name), view.service_named(name)
+    return job.spec.service if job else service.spec if service else None
+
+
+def data_name(mount: Mount, slot: str) -> str:
+    """Return the volume or path that a mount has in `SERVICE.SLOT`; "" if it has neither."""
+    source = mount.source if mount.kind is MountKind.VOLUME else path_of(mount)
+    service, _, number = slot.rpartition(".")
+    return name_for(source or "", service, number)
+
+
+def dump_of(view: View, volume: str) -> BackupSpec | None:
+    """Return the commands that write and import a dump in this volume; None without any."""
+    specs = (job.spec.service.backup for _, job in sorted(view.jobs.items()))
+    return next((one for one in specs if one and one.volume == volume and one.service), None)
+
+
+def data_in(view: View) -> list[Data]:
+    """Return all named volumes and written paths that tasks have used, sorted by name and node."""
+    trials = {trial_name(slot, row.id) for row in view.restores.values() for slot in row.trials}
+    users: dict[tuple[str, NodeId | None], list[str]] = {}
+    for key, held in sorted(view.held_volumes.items()):
+        for place in places_of(held).items() if held.service not in trials else ():
+            users.setdefault(place, []).extend([key] if held.slot != RESTORED else [])
+    for spec in (one.spec for one in view.services.values()):
+        if not spec.mode.is_job and TRIAL not in spec.labels:
+            for mount in (one for one in spec.task.mounts if is_shared_data(spec, one)):
+                count = spec.replicas if "{{" in (mount.source or "") else 1
+                for slot in (f"{spec.name}.{number + 1}" for number in range(count)):
+                    users.setdefault((data_name(mount, slot), None), []).append(slot)
+    found = (_data(view, name, node_id, sorted(slots)) for (name, node_id), slots in users.items())
+    return sorted((one for one in found if "{{" not in one.name), key=lambda d: (d.name, d.node))
+
+
+def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Data:
+    services, is_excluded = set(), False
+    for slot in slots:
+        service, _, number = slot.rpartition(".")
+        spec = spec_named(view, service)
+        if spec is not None and any(data_name(one, slot) == name for one in spec.task.mounts):
+            services.add(service)
+            listing = filter(None, map(str.strip, spec.labels.get(EXCLUDE, "").split(",")))
+            is_excluded |= any(is_within(name, name_for(one, service, number)) for one in listing)
+    node = name_of(view, node_id) if node_id else ""
+    return Data(
+        name=partly_filled(name, {".Node.ID": node_id or "", ".Node.Hostname": node}),
+        node_id=node_id,
+        node=node,
+        slots=tuple(slots),
+        services=tuple(sorted(services)),
+        is_excluded=is_excluded,
+    )
+
+
+def part_for(backup: Backup, data: Data) -> Part | None:
+    """Return the snapshot that the backup has of this data, wherever the data lay at that time."""
+    named = [one for one in backup.parts if one.kind is PartKind.DATA and one.name == data.name]
+    own = [one for one in named if {*one.slots} & {*data.slots}]
+    own = own or [one for one in named if one.node == data.node]
+    if not own and len(named) == 1 and not _owners(named[0].slots) & _owners(data.slots):
+        own = named  # the service was renamed; another replica would have other data
+    return next((one for one in own if one.snapshot), None)
+
+
+def _owners(slots: Iterable[str]) -> set[str]:
+    return {slot.rpartition(".")[0] for slot in slots}
+
+
+def newest_with(view: View, data: Iterable[Data], until_ms: int | None = None) -> Backup | None:
+    """Return the newest backup that has all of this data, as far as any backup has it."""
+    rows = [row for row in newest_first(view) if until_ms is None or row.started_at_ms <= until_ms]
+    saved = [one for one in data if any(part_for(row, one) for row in rows)]
+    return next((row for row in rows if saved and all(part_for(row, one) for one in saved)), None)
+
+
+def backup_of(view: View, service: str) -> Backup | None:
+    """Return the backup from which `backup restore SERVICE` would take the service's data."""
+    own = (one for one in data_in(view) if service in one.services and one.node_id)
+    return newest_with(view, (one for one in own if not one.is_excluded)) if view.backups else None
+
+
+def unsaved(view: View) -> list[Data]:
+    """Return the data in use that is neither excluded nor in any backup of the repository."""
+    wanted = (one for one in data_in(view) if one.services and not one.is_excluded)
+    return [one for one in wanted if newest_with(view, [one]) is None]
+
+
+def check_target(view: View, row: Restore) -> None:
+    """Raise `Conflict` unless the restore's node is the one on which tasks will look for the data.
+
+    Newer data on a standby, or on a node that has returned, is never given up for a backup.
+    """
+    source = row.replaces or row.node_id
+    if row.replaces is not None and not is_lost(view, row.replaces):
+        raise Conflict(f"{name_of(view, source)} is back with its own data, which is newer")
+    for name in row.names:
+        rows = filter(None, map(view.held_volumes.get, row.slots))
+        if moved := {places_of(held).get(name) for held in rows} - {None, source, row.node_id}:
+            raise Conflict(f"{name} is on {name_of(view, min(filter(None, moved)))} by now")
+        in_set = sets_by_volume(view).get(name) if row.replaces else None
+        for standby in in_set.standbys if in_set else ():
+            if standby.state is not CopyState.COPYING and not is_lost(view, standby.node_id):
+                raise Conflict(
+                    f"the standby on {name_of(view, standby.node_id)} has a copy of {name}",
+                    hint=f"start from that copy first: meshswarm volume takeover {name}",
+                )
+
+
+def old_at_ms(view: View) -> int | None:
+    """Return when the newest whole backup counts as old; None if no schedule applies."""
+    plan = plan_of(view)
+    if plan is None or plan.is_held or not (plan.is_enabled and plan.schedule):
+        return None
+    last_ms = max((row.started_at_ms for row in view.backups.values() if row.is_whole), default=0)
+    fires = cron.fires_after(plan.schedule, plan.timezone, max(last_ms, plan.since_ms))
+    return next((at_ms + GRACE_MS for at_ms in islice(fires, 1, 2)), None)
+
+
+def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
+    """Yield the troubles of the last backup and the last drill. Disabled backups have none."""
+    plan = plan_of(view)
+    if plan is None or not plan.is_enabled:
+        return
+    ended = [row for row in newest_first(view) if row.ended_at_ms]
+    if ended:
+        yield from _troubles_of(ended[0], f"the backup of {time_of(view, ended[0].started_at_ms)}")
+    if (at_ms := old_at_ms(view)) is not None and now_ms >= at_ms:
+        last = next((row for row in ended if row.is_whole), None)
+        since = time_of(view, last.started_at_ms if last else plan.since_ms)
+        text = f"no whole backup was made since {since}"
+        yield Trouble(kind="old", subject="backup", text=text, command="meshswarm backup run")
+    for _, row in sorted(view.restores.items()):
+        if row.is_drill and row.is_over and row.failure:
+            text, again = (
+                f"the drill of {row.title} failed: {row.failure}",
+                "meshswarm backup drill",
+            )
+            yield Trouble(kind="drill", subject=row.title, text=text, command=again)
+
+
+def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
+    again = "meshswarm backup run"
+    if backup.failures:
+        text = f"{title} failed: {listed(backup.failures, '; ', most=2)}"
+        yield Trouble(kind="failed", subject="backup", text=text, command=again)
+    elif backup.untidy:
+        text = f"{title} is whole, but old backups cannot be removed: {backup.untidy}"
+        yield Trouble(kind="failed", subject="backup", text=text, command=again)
+    for part in (one for one in backup.parts if one.has_shrunk):
+        yield Trouble(
+            kind="shrunk",
+            subject=part.name,
+            text=f"{part.name} has only {size(part.size_bytes)} left in {title}, so its earlier "
+            "backups are kept until you restore it or accept its size",
+            command=f"{again} --accept-sizes",
+        )

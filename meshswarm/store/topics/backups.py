@@ -1,0 +1,72 @@
+"""Define the commands about backups in a repository, and about restores from them."""
+
+from attrs import frozen
+
+from meshswarm.model.backup import BackupPlan, Part, Restore, RestorePhase
+
+
+@frozen(kw_only=True)
+class PutBackupPlan:
+    """Store the plan. With another repository, the cluster forgets the backups in the old one."""
+
+    plan: BackupPlan
+
+
+@frozen(kw_only=True)
+class BeginBackup:
+    """Begin a backup. The command's effect names its id."""
+
+    accepts_sizes: bool = False
+
+
+@frozen(kw_only=True)
+class RecordPart:
+    """Add a part to a backup that is under way."""
+
+    backup: str
+    part: Part
+
+
+@frozen(kw_only=True)
+class EndBackup:
+    """End a backup; with a `failure`, before it has all its parts."""
+
+    id: str
+    failure: str = ""
+    untidy: str = ""
+
+
+@frozen(kw_only=True)
+class ForgetBackups:
+    """Drop these backups from the list, and note the snapshots that the repository has lost."""
+
+    ids: tuple[str, ...] = ()
+    lost: tuple[str, ...] = ()
+
+
+@frozen(kw_only=True)
+class BeginRestores:
+    """Begin restores, or the drills that take the place of all earlier drills."""
+
+    restores: tuple[Restore, ...]
+
+
+@frozen(kw_only=True)
+class AdvanceRestore:
+    """Take a restore to `phase`, if `attempt` is the present one. `FETCHING` begins the next."""
+
+    id: str
+    attempt: int
+    phase: RestorePhase
+    failure: str = ""
+
+
+BackupCommand = (
+    PutBackupPlan
+    | BeginBackup
+    | RecordPart
+    | EndBackup
+    | ForgetBackups
+    | BeginRestores
+    | AdvanceRestore
+)
