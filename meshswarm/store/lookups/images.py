@@ -44,6 +44,23 @@ def pinned_digests(view: View) -> set[str]:
     return {digest for task in _needed_specs(view) for digest in task.digests}
 
 
+def irreplaceable(view: View) -> list[Image]:
+    """Return the images and archives that services, jobs and kept revisions need, by digest.
+
+    Images from registries have no rows. The entry is a service. A spec without a digest needs the
+    image that was pushed under its name for all stacks, since engines got that name.
+    """
+    if not view.images:
+        return []
+    digests = pinned_digests(view)
+    names = {familiar(x.image) for x in _needed_specs(view) if x.image and not x.image_digest}
+    for image in view.images.values():
+        if any(one.is_current and not one.stack and one.name in names for one in image.names):
+            digests.add(image.digest)
+    rows = (view.images.get(digest) for digest in sorted(digests))
+    return [image for image in rows if image is not None and not image.is_discarded]
+
+
 def mounts_of(view: View, digest: str) -> list[Mount]:
     """Return the mounts of services, jobs and kept revisions that have this content."""
     return [one for task in _needed_specs(view) for one in task.mounts if one.content == digest]

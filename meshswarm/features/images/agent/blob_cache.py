@@ -50,6 +50,16 @@ class BlobCache:
             self._expected -= digests
             self.wake_readers()
 
+    @contextmanager
+    def reading(self, blobs: Iterable[Blob]) -> Iterator[None]:
+        """Keep these blobs from being removed."""
+        digests = Counter(blob.digest for blob in blobs)
+        self._read += digests
+        try:
+            yield
+        finally:
+            self._read -= digests
+
     def wake_readers(self) -> None:
         """Let waiting readers look at their files again."""
         self._news.set()
@@ -79,8 +89,7 @@ class BlobCache:
         missing = NotFound(f"it lacks layer {short(blob.digest)}")
         if not (waits and blob.digest in self._expected) and not await self.has(blob):
             raise missing
-        self._read[blob.digest] += 1
-        try:
+        with self.reading((blob,)):
             while offset < blob.size:
                 news, is_coming = self._news, waits and blob.digest in self._expected
                 pieces = await self.disk.run(self.files.read, blob, offset, BATCH)
@@ -91,8 +100,6 @@ class BlobCache:
                     if not is_coming:
                         raise missing
                     await _next(news)
-        finally:
-            self._read -= Counter([blob.digest])
 
 
 async def _next(news: asyncio.Event) -> None:

@@ -1,6 +1,6 @@
 """Keep blobs in a folder: whole ones as `HEX`, partial ones as `HEX.part`. Everything here blocks.
 
-Nothing is synced. Every receiver checks the digest, so a power cut only costs a second transfer.
+Transfers are not synced. Receivers check the digest, so a power cut only costs a second transfer.
 """
 
 import hashlib
@@ -134,6 +134,19 @@ class BlobFiles:
             Path(name).replace(whole)
         finally:
             Path(name).unlink(missing_ok=True)
+
+    def adopt(self, path: Path) -> bool:
+        """Move a file of the same file system here, and return True, if its name is its digest."""
+        if path.is_symlink() or not path.is_file():
+            return False
+        with path.open("rb") as file:
+            if hashlib.file_digest(file, "sha256").hexdigest() != path.name:
+                return False
+            os.fsync(file.fileno())  # no other node may have a copy yet
+        self.create()
+        os.utime(path)
+        path.replace(self.folder / path.name)
+        return True
 
     def read(self, blob: Blob, offset: int, count: int) -> list[bytes]:
         """Return up to `count` pieces of a whole or partial blob; none if it ends at `offset`."""

@@ -65,6 +65,8 @@ class Download:
                 if failures == len(PAUSES_S):
                     raise self._lost(problems)
                 await asyncio.sleep(PAUSES_S[failures])
+                if await self._cache.has(blob):  # it came from a backup or the engine meanwhile
+                    return
                 failures += 1
                 self._unreachable.clear()
                 if self.location.image is not None:

@@ -117,7 +117,8 @@ class Transfer:
         image = self.download.image
         self._step = "stores the layers of"
         with self._cache.expecting(image.manifest.blobs()):
-            for blob in dict.fromkeys(image.manifest.layers):
+            config, *layers = image.manifest.blobs()
+            for blob in () if image.manifest.files else (*layers, config):
                 if await self._cache.has(blob):
                     continue
                 if problem := await self._store.recover(image.digest, blob):

@@ -2,13 +2,16 @@
 
 import asyncio
 import platform
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
+
+from attrs import evolve
 
 from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.runtimes.docker.images.image_engine import EngineImage, ImageEngine
 from meshswarm.agent.settings import AgentIdentity
-from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.errors import Conflict, Corrupt, Invalid, MeshswarmError, NotFound
 from meshswarm.features.images.agent.archives import Archives
 from meshswarm.features.images.agent.blob_cache import BlobCache
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
@@ -22,7 +25,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model import image_messages as messages
-from meshswarm.model.image import Manifest, short
+from meshswarm.model.image import Blob, Manifest, short
 from meshswarm.model.image_messages import Fetch, Offer, Progress, Read
 
 LOOKS_S = (0.002, 0.003, 0.005, *(0.02,) * 25)
@@ -46,6 +49,8 @@ class ImageService:
     ) -> None:
         self._engine, self._cluster, self._node = engine, cluster, identity.name
         self._cache = BlobCache(folder / "blobs")
+        self.blob_folder = self._cache.files.folder
+        """The folder of the whole blobs. Each file's name is its SHA-256."""
         self._store = EngineStore(engine, self._cache, space, folder / "names", identity.cluster_id)
         self._transfers = Transfers(self._cache, self._store, cluster, space, self._node)
         self.upkeep = Upkeep(self._cache, self._store, cluster, self._transfers, cache_bytes)
@@ -72,6 +77,67 @@ class ImageService:
                 group.create_task(self.upkeep.run(), name="image upkeep")
         finally:
             self._engine.close()
+
+    @asynccontextmanager
+    async def held(
+        self, digests: Sequence[str]
+    ) -> AsyncIterator[tuple[list[Path], dict[str, str]]]:
+        """Get and check all blobs of these images, and keep them until the context ends.
+
+        Yields the files of the complete images, and the reason for each digest that is missing.
+        Only a manager may get every image.
+        """
+        paths: set[Path] = set()
+        missing: dict[str, str] = {}
+        checked: set[Blob] = set()
+        with ExitStack() as holds:
+            for digest in dict.fromkeys(digests):
+                try:
+                    paths.update(await self._hold(digest, holds, checked))
+                except MeshswarmError as error:
+                    missing[digest] = error.message
+                except OSError as error:
+                    missing[digest] = disk_error(error, self._node).message
+            yield sorted(paths), missing
+
+    async def _hold(self, digest: str, holds: ExitStack, checked: set[Blob]) -> list[Path]:
+        location = evolve(await self._cluster.find(digest), is_keeper=True)
+        if location.image is None:
+            raise NotFound(f"the cluster has no image {short(digest)}")
+        blobs, files = location.image.manifest.blobs(), self._cache.files
+        holds.enter_context(self._cache.reading(blobs))
+        for blob in set(blobs) - checked:
+            await self._cache.disk.run(files.drop_if_damaged, blob)
+            checked.add(blob)
+        # A transfer that is under way may have passed a damaged blob already.
+        for _ in range(2):
+            transfer = self._transfers.start(location.image, location, loads=False)
+            await transfer.settled.wait()
+            if await self._cache.disk.run(all, map(files.has, blobs)):
+                return [files.path(blob.digest) for blob in blobs]
+            if transfer.failure is not None:
+                raise transfer.failure
+        raise NotFound(f"layers of {location.image.title} vanished from {self._node}")
+
+    async def adopt(self, folder: Path) -> None:
+        """Move the blobs that a backup restored into `folder`, on the same file system, here.
+
+        :raises Corrupt: if files are damaged. They stay in `folder`; all others are moved.
+        """
+        disk, files = self._cache.disk, self._cache.files
+        try:
+            paths = await disk.run(lambda: sorted(folder.iterdir()))
+            damaged = [path.name for path in paths if not await disk.finish(files.adopt, path)]
+        except OSError as error:
+            raise disk_error(error, self._node) from error
+        finally:
+            self._cache.wake_readers()
+        if damaged:
+            raise Corrupt(
+                f"restored layers are damaged: {len(damaged)} of {len(paths)}, "
+                f"such as {damaged[0]!r:.80}",
+                hint="restore an earlier backup, or push the images again",
+            )
 
     async def _fetch(self, request: Request) -> Reply:
         fetch: Fetch = codec.structure(request.body, Fetch, lenient=True)
