@@ -57,6 +57,11 @@ class MeshswarmError(Exception):
         self.hint = hint
         self.details = tuple(details)
 
+    @property
+    def sentence(self) -> str:
+        """Return the message with its hint, on one line."""
+        return f"{self.message}; {self.hint}" if self.hint else self.message
+
     def __str__(self) -> str:
         """Return the message, the details, the place and the hint, each on a line of its own."""
         lines = [self.message]

@@ -32,6 +32,7 @@ PACKAGES = {
     "npm": "npm",
     "docker-registry": "docker-registry",
     "keepalived": "keepalived",
+    "restic": "restic",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }

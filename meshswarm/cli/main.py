@@ -64,6 +64,7 @@ COMMANDS = {
     "image": "meshswarm.cli.images.commands:app",
     "network": "meshswarm.cli.networks.commands:app",
     "volume": "meshswarm.cli.volumes.commands:app",
+    "backup": "meshswarm.cli.backup.repository:app",
     "entry": "meshswarm.cli.entry.commands:app",
     "alert": "meshswarm.cli.alerts.commands:app",
     "import": "meshswarm.cli.swarm_import.commands:app",

@@ -67,7 +67,7 @@ class TaskCommand:
 
 @frozen(kw_only=True)
 class SaveOrder:
-    """The request to save parts that belong together. The answers are the finished parts."""
+    """The request to save parts that belong together. The answer lists the finished parts."""
 
     repository: Repository
     tags: tuple[str, ...]

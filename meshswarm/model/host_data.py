@@ -1,6 +1,7 @@
 """Tell which mounts of a service hold data on one host, and which hold data that hosts share."""
 
 import posixpath
+from collections.abc import Mapping
 from enum import Enum
 
 from attrs import evolve, frozen
@@ -96,6 +97,12 @@ def path_of(mount: Mount) -> str:
     if mount.kind is not MountKind.BIND or not is_path(mount.source or ""):
         return ""
     return "/" + posixpath.normpath(mount.source or "").lstrip("/")
+
+
+def device_path(options: Mapping[str, str]) -> str:
+    """Return the host's folder that a volume with these driver options binds; "" if none."""
+    device, flags = options.get("device", ""), options.get("o", "").split(",")
+    return posixpath.normpath(device) if is_path(device) and {"bind", "rbind"} & {*flags} else ""
 
 
 def is_shared(mount: Mount) -> bool:

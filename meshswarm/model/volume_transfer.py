@@ -10,6 +10,9 @@ from meshswarm.ids import NodeId, Version
 WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
 
+BEGUN = "-begun"
+"""Ends the name of an empty volume beside a staged one, once the old data is kept aside."""
+
 
 class TransferKind(Enum):
     """The kind of a transfer of volumes."""

@@ -1,11 +1,17 @@
 """Create the features' parts on a node's agent."""
 
+from typing import TYPE_CHECKING
+
 from attrs import evolve
 
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
+from meshswarm.features.backup.agent.fetching import Fetcher
+from meshswarm.features.backup.agent.saving import Saver
+from meshswarm.features.backup.agent.server import serve_repository
+from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.address import AddressKeeper
@@ -22,6 +28,10 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_set import PoolFacts
 
+if TYPE_CHECKING:
+    from meshswarm.features.images.agent.service import ImageService
+    from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+
 
 def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     """Let the agent answer the features' calls, and run their work beside its own parts."""
@@ -29,10 +39,11 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     LoadServer(agent.endpoint, agent.runtime_of)
     serve_paths(agent.endpoint, is_forbidden="bind" in agent.settings.forbid)
     _add_disks(agent)
-    _add_images(agent)
+    images = _add_images(agent)
     fetch = _add_prefetching(agent)
-    _add_volumes(agent, fetch)
-    _add_standby(agent, keys, fetch)
+    data = _add_volumes(agent, fetch)
+    pool = _add_standby(agent, keys, fetch)
+    _add_backups(agent, data, pool, images)
     _add_entry(agent)
 
 
@@ -44,12 +55,12 @@ def _add_disks(agent: Agent) -> None:
     agent.parts["disks"] = watch.run
 
 
-def _add_images(agent: Agent) -> None:
+def _add_images(agent: Agent) -> "ImageService | None":
     # These imports load Docker's SDK, which a node without an engine does not need.
     docker = agent.runtimes.get(RuntimeKind.DOCKER)
     pinned, seeds = getattr(docker, "pinned", None), getattr(docker, "seeds", None)
     if pinned is None or seeds is None:
-        return
+        return None
     from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
     from meshswarm.features.images.agent.cluster_calls import ClusterCalls
     from meshswarm.features.images.agent.service import ImageService
@@ -66,6 +77,7 @@ def _add_images(agent: Agent) -> None:
     pinned.supply = service.supply
     seeds.fetched = service.archives.fetched
     agent.parts["images"] = service.run
+    return service
 
 
 def _add_prefetching(agent: Agent) -> Fetch | None:
@@ -81,7 +93,7 @@ def _add_prefetching(agent: Agent) -> Fetch | None:
     return prefetcher.fetch
 
 
-def _add_volumes(agent: Agent, fetch: Fetch | None) -> None:
+def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
     """Add the backups and the transfers of volumes."""
     me, space = agent.identity, agent.space
     engine = agent.settings.docker_host if RuntimeKind.DOCKER in agent.runtimes else None
@@ -96,22 +108,38 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> None:
         fetch,
     )
     agent.parts["volumes"] = transfers.run
+    return data
 
 
-def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> None:
+def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> "BtrfsPool | None":
     """Let the node keep volume sets. Without `fetch`, it has no engine."""
     if fetch is None:
         agent.describers.append(_without_pool)
-        return
+        return None
     from meshswarm.features.standby.agent.btrfs.wiring import add_pool
 
     need_overlay = agent.traffic.need_overlay if agent.traffic else lambda is_needed: None
     datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)
-    keeper = SetKeeper(agent, add_pool(agent), datagrams, fetch)
+    pool = add_pool(agent)
+    keeper = SetKeeper(agent, pool, datagrams, fetch)
     keeper.on_sets = datagrams.take
     agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_sets = keeper
     agent.parts["volume sets"] = keeper.run
+    return pool
+
+
+def _add_backups(
+    agent: Agent, data: VolumeData, pool: "BtrfsPool | None", images: "ImageService | None"
+) -> None:
+    saver = Saver(
+        data=data,
+        runtime_of=agent.runtime_of,
+        snapshot_of=pool.frozen if pool else None,
+        blobs_of=images.held if images else None,
+    )
+    fetcher = Fetcher(data=data, space=agent.space, adopt_blobs=images.adopt if images else None)
+    serve_repository(agent.endpoint, agent.data_dir / FOLDER, saver, fetcher, agent.runtime_of)
 
 
 async def _without_pool(facts: NodeDescription) -> NodeDescription:

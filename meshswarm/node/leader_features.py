@@ -5,7 +5,10 @@ from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
-from meshswarm.features.backup.leader import BackupSource
+from meshswarm.features.backup.leader.keeper import BackupKeeper
+from meshswarm.features.backup.leader.session import Session
+from meshswarm.features.backup.leader.source import BackupSource
+from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.images.leader import serve_image_directory
@@ -38,6 +41,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     return {
         "certificates": CertificateKeeper(manager, endpoint).run,
         "address": AddressMover(manager).run,
+        "repository": BackupKeeper(Session(manager, agent.reach, agent.data_dir / FOLDER)).run,
         "transfers": TransferReminders(manager.driver, agent.reach).run,
         "backups": BackupRunner(manager, agent.reach).run,
         "alerts": Notifier(manager, manager.identity.cluster_name).run,

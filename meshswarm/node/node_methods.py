@@ -3,6 +3,7 @@
 from meshswarm.cluster.agents import registry_access
 from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.features.autoscale import access as autoscale
+from meshswarm.features.backup import access as backup
 from meshswarm.features.builds import access as builds
 from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
@@ -15,6 +16,7 @@ from meshswarm.features.volume_transfers import access as volume_transfers
 METHODS: dict[str, NodeMethod] = {
     **registry_access.METHODS,
     **autoscale.METHODS,
+    **backup.METHODS,
     **builds.METHODS,
     **disks.METHODS,
     **entry.METHODS,

@@ -38,12 +38,11 @@ from meshswarm.store.handlers import (
     rollouts,
     runs,
     stack_revisions,
-    takeovers,
-    volume_sets,
     volumes,
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
+from meshswarm.store.handlers.standby import takeovers, volume_sets
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
 from meshswarm.store.topics import backups as backup_commands

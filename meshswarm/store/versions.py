@@ -71,6 +71,9 @@ WITH_STACK_REVISIONS = (0, 4)
 WITH_CERTIFICATE_ALERTS = (0, 4)
 """The first release with alerts about certificates and standby copies."""
 
+WITH_REPOSITORY = (0, 4)
+"""The first release with backups in a restic repository."""
+
 WITH_RECOVERY = (0, 4)
 """The first release whose rollouts trust health checks, and end their pauses by themselves."""
 

@@ -21,10 +21,11 @@ LOWEST_ROLE = {
         "image.fetch image.put paths.look registry.check "
         "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
-    AccessRole.ADMIN: "image.tidy",
+    AccessRole.ADMIN: "image.tidy repository.check repository.open",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "registry.digest registry.prefetch standby.poll standby.send "
+        "repository.discard repository.execute repository.fetch repository.save repository.unlock "
         "transfer.describe transfer.send transfer.work"
     ),
 }

@@ -12,7 +12,7 @@ from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import Command, RemoveService
-from meshswarm.store.handlers.volume_sets import KEPT_RELEASES, MAX_KEPT
+from meshswarm.store.handlers.standby.volume_sets import KEPT_RELEASES, MAX_KEPT
 from meshswarm.store.topics.volume_sets import (
     AcceptLoss,
     BeginTakeover,

@@ -44,6 +44,7 @@ from tools.references import (
     access_keys,
     alert_keys,
     autoscale_keys,
+    backup_keys,
     deploy_keys,
     dev_keys,
     disk_keys,
@@ -464,6 +465,7 @@ SECTIONS = (
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
     *(Section(*one) for of in (pool_keys, dev_keys, deploy_keys) for one in of.SECTIONS),
+    *(Section(*one) for one in backup_keys.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `service scale` and `service rm`",

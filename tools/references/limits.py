@@ -52,10 +52,11 @@ from meshswarm.store.handlers import (
     pools,
     registries,
     stack_revisions,
-    volume_sets,
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
+from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_PARTS
+from meshswarm.store.handlers.standby import volume_sets
 
 
 @frozen
@@ -103,6 +104,8 @@ LIMITS = {
             _number(volume_sets.KEPT_RELEASES),
             "The oldest is dropped",
         ),
+        Limit("Volumes and paths in a backup", _number(MAX_PARTS), "The backup is not whole"),
+        Limit("Listed backups", _number(MAX_BACKUPS), "The oldest stay only in the repository"),
         Limit("Kept backups of one volume", _number(MAX_KEPT_BACKUPS), FAULT),
         Limit("Backups that jobs make at once", _number(MAX_AT_ONCE), "Further runs wait"),
         Limit("Volumes that a node copies at once", _number(MAX_STREAMS), "The attempt fails"),

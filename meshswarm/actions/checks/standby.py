@@ -21,7 +21,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.model.volume_set import CopyState, VolumeSet
-from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.set_prospects import copies_in_words
 from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets

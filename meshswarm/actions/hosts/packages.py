@@ -21,6 +21,7 @@ PROGRAMS = (
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
     Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
     Program("keepalived", apt="keepalived", dnf="keepalived"),
+    Program("restic", apt="restic", dnf="restic", is_optional=True),
     Program("tar", apt="tar", dnf="tar"),
 )
 

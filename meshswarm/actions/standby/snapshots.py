@@ -20,7 +20,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume_set import KeptSnapshot, VolumeSet
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.handlers.volume_sets import find_kept
+from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -188,7 +188,7 @@ def snapshots_for(
     if not found:
         raise Conflict(
             f"stack {stack.name} has no volume with a standby, and so no snapshots",
-            hint="leave --with-data out, or restore a backup: meshswarm help volume-backups",
+            hint="leave --with-data out, or restore a backup: meshswarm help backup",
         )
     return found
 

@@ -19,9 +19,10 @@ from weakref import WeakValueDictionary
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes import folders
+from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.ids import ClusterId, NodeId
+from meshswarm.model.host_data import device_path
 from meshswarm.model.task import Reason
 
 if TYPE_CHECKING:
@@ -51,6 +52,17 @@ class VolumeData:
         self._streams = 0
         self._deletions: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         """Tells the readers of a volume that a move or restore deletes its files."""
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    def turn(self, name: str) -> asyncio.Lock:
+        """Return the lock by which backups take turns, so that none reads a half-written dump."""
+        return self._turns.setdefault(name, asyncio.Lock())
+
+    async def place_of(self, name: str) -> Path | None:
+        """Return the folder with the volume's data; None if only the engine can reach it."""
+        found = await self._inspect(name)
+        bound = device_path(found.get("Options") or {}) if found["Driver"] == "local" else ""
+        return Path(bound) if bound and self._root else await self._folder(name)
 
     async def labels(self, name: str) -> dict[str, str] | None:
         """Return the volume's labels; None if there is no such volume."""
@@ -107,6 +119,10 @@ class VolumeData:
                 f"{name} on {self.node_name} has a driver or options that keep its data outside "
                 "the engine"
             )
+
+    async def is_in_set(self, name: str) -> bool:
+        """Return whether the volume's data lies in this node's pool."""
+        return folders.in_set(await self._inspect(name)) is not None
 
     async def size(self, name: str) -> int | None:
         """Return the volume's size in bytes; None if only the engine can reach its folder."""
@@ -179,13 +195,18 @@ class VolumeData:
             await self.remove(name)
         await self.create(name, labels)
         if source is not None and (folder := await self._folder(name)) is not None:
-            is_in_set = folders.in_set(await self._inspect(name))
+            is_in_set = await self.is_in_set(name)
             await self._call(
                 folders.replace_in_set if is_in_set else folders.replace, folder, source
             )
             return
         async with self.reading(staged) as pieces:
             await self.write(name, pieces)
+
+    async def swap(self, name: str, folder: Path, transfer_id: str) -> None:
+        """Give a path, or the folder that a volume binds, its staged data (`host_folders`)."""
+        self._warn_readers(name)
+        await self._call(host_folders.swap, folder, transfer_id)
 
     @asynccontextmanager
     async def _stream(

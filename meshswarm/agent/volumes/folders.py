@@ -84,12 +84,12 @@ def unpack(folder: Path, source: socket.socket) -> None:
     sync(folder)
 
 
-def replace(folder: Path, staged: Path) -> None:
+def replace(folder: Path, staged: Path, *, may_link: bool = True) -> None:
     """Give the folder the content of `staged`. Hard links make this fast and repeatable."""
     with _locked(folder) as lock:
         _delete_files(folder, lock)
         _reset(folder)
-        is_same_disk = folder.stat().st_dev == staged.stat().st_dev
+        is_same_disk = may_link and folder.stat().st_dev == staged.stat().st_dev
         _run("cp", "-al" if is_same_disk else "-a", f"{staged}/.", str(folder), stdin=lock)
     sync(folder)
 

@@ -46,21 +46,22 @@ def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bo
     if passphrase_file is not None and key_file is not None:
         raise typer.BadParameter("choose one of them", param_hint="--passphrase-file, --key-file")
     if key_file is not None:
-        return Secret.key_file(_read(key_file, KEY_FILE_BYTES_MAX + 1))
+        return Secret.key_file(content_of(key_file, KEY_FILE_BYTES_MAX + 1))
     if passphrase_file is not None:
-        line, *_ = _read(passphrase_file, PASSPHRASE_BYTES_MAX + 2).splitlines() or [b""]
+        line, *_ = content_of(passphrase_file, PASSPHRASE_BYTES_MAX + 2).splitlines() or [b""]
         return Secret.passphrase(line)
     if VARIABLE in os.environ:
         return Secret.passphrase(os.fsencode(os.environ[VARIABLE]))
     if not _has_terminal():
         raise Invalid(
             "a backup needs a passphrase, and there is no terminal to ask for one",
-            hint=f"--passphrase-file FILE, --key-file FILE, or the variable {VARIABLE}",
+            hint=f"--passphrase-file FILE, or the variable {VARIABLE}",
         )
     return Secret.passphrase(_asked(is_new=is_new))
 
 
-def _read(path: Path, most: int) -> bytes:
+def content_of(path: Path, most: int) -> bytes:
+    """Return the first `most` bytes of a file."""
     try:
         with path.open("rb") as file:
             return file.read(most)

@@ -16,7 +16,7 @@ from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cli.volume_transfers.commands import Volume
 from meshswarm.client import Client
 from meshswarm.model.volume_set import KeptSnapshot
-from meshswarm.store.handlers.volume_sets import find_kept
+from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View

@@ -30,6 +30,7 @@ from meshswarm.compose.convert import (
     autoscale,
     dependencies,
     files,
+    host_labels,
     http,
     image_builds,
     job_triggers,
@@ -39,9 +40,9 @@ from meshswarm.compose.convert import (
     placements,
     ports,
     standby,
+    volume_backups,
     volumes_from,
 )
-from meshswarm.compose.convert.host_labels import shared_path
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.job import Concurrency, MissedFires
 from meshswarm.model.service import RuntimeKind
@@ -205,11 +206,8 @@ _SERVICE: _Rows = (
         choice({one.value: one for one in LostNode}),
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
     ),
-    *_under("x-meshswarm", *standby.ATTRIBUTES),
-    _yes(
-        "x-meshswarm.volumes.shared_paths",
-        list_of(shared_path),
-        "Absolute paths that are the same storage on all hosts, and so bind no task to a node",
+    *_under(
+        "x-meshswarm", *standby.ATTRIBUTES, *host_labels.ATTRIBUTES, *volume_backups.ATTRIBUTES
     ),
     _yes("x-meshswarm.placement", section, "How a node is chosen from those that fit"),
     *_under(

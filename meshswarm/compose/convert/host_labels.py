@@ -6,7 +6,8 @@ Labels reach the cluster through Docker's API too, and changing them replaces no
 from attrs import evolve
 
 from meshswarm.compose.attributes.located_value import Cursor, Section
-from meshswarm.compose.attributes.value_types import text
+from meshswarm.compose.attributes.notation import Rows, yes
+from meshswarm.compose.attributes.value_types import list_of, text
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.host_data import SHARED_PATHS, TOGETHER, is_path, is_within, path_of, paths_in
 from meshswarm.model.service import ServiceSpec
@@ -18,6 +19,15 @@ def shared_path(cursor: Cursor) -> str:
     if not is_path(path) or "," in path:
         raise Unfit(f"must be an absolute path of the hosts without a comma, not `{path:.80}`")
     return path
+
+
+ATTRIBUTES: Rows = (
+    yes(
+        "volumes.shared_paths",
+        list_of(shared_path),
+        "Absolute paths that are the same storage on all hosts, and so bind no task to a node",
+    ),
+)
 
 
 def with_host_labels(spec: ServiceSpec, own: Section | None) -> ServiceSpec:

@@ -1,20 +1,81 @@
-"""Read `x-meshswarm.backup` of volumes. Each one becomes a job named `STACK_VOLUME-backup`."""
+"""Read `x-meshswarm.backup`.
+
+That of a volume becomes a job named `STACK_VOLUME-backup`, and that of a service becomes labels.
+"""
 
 from collections.abc import Iterator, Mapping
 
 from attrs import evolve
 
+from meshswarm.compose.attributes import value_types
 from meshswarm.compose.attributes.located_value import Section
+from meshswarm.compose.attributes.notation import Rows, yes
 from meshswarm.formats import cron
+from meshswarm.model.backup import DRILL, EXCLUDE
+from meshswarm.model.host_data import data_paths, is_shared, path_of
 from meshswarm.model.job import JobSpec, Schedule
 from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import TIMEOUT_S, VOLUME_NAME, BackupSpec
+
+ATTRIBUTES: Rows = (
+    yes("backup", value_types.section, "How the cluster's backups treat the service"),
+    yes(
+        "backup.exclude",
+        value_types.list_of(value_types.text),
+        "Data that gets no backup: volumes, paths of the host, or their paths in the container",
+    ),
+    yes("backup.drill", value_types.flag, "Whether drills start the service on its restored data"),
+)
 
 
 def with_backups(stack: StackSpec, root: Section) -> StackSpec:
-    """Return the stack with a further job for each volume with a backup."""
-    return evolve(stack, jobs=(*stack.jobs, *_jobs(root, stack)))
+    """Return the stack with its services' labels, and a job for each volume with a backup."""
+    services = tuple(_labelled(one, root, "services") for one in stack.services)
+    jobs = (evolve(one, service=_labelled(one.service, root, "jobs")) for one in stack.jobs)
+    return evolve(stack, services=services, jobs=(*jobs, *_jobs(root, stack)))
+
+
+def _labelled(spec: ServiceSpec, root: Section, kind: str) -> ServiceSpec:
+    section = root.get(kind, {}).get(spec.name.removeprefix(f"{spec.stack}_"))
+    backup = _backup_in(section) if section else None
+    if backup is None:
+        return spec
+    labels = dict(spec.labels)
+    if excluded := _data_listed(backup, "exclude", spec, root):
+        labels[EXCLUDE] = ",".join(excluded)
+    if backup.get("drill") is not None:
+        labels[DRILL] = "true" if backup.get("drill") else "false"
+    return evolve(spec, labels=labels)
+
+
+def _backup_in(section: Section) -> Section | None:
+    own: Section | None = section.get("x-meshswarm")
+    return own.get("backup") if own else None
+
+
+def _name_of(key: str, volume: Section, stack: str | None) -> str:
+    return str(volume.get("name", key if volume.get("external") else f"{stack}_{key}"))
+
+
+def _data_listed(backup: Section, key: str, spec: ServiceSpec, root: Section) -> tuple[str, ...]:
+    """Return the volumes and paths of the service that the list under this key names."""
+    found, volumes = set(), root.get("volumes", {})
+    for given in filter(None, backup.get(key) or ()):
+        name = _name_of(given, volumes[given], spec.stack) if given in volumes else given
+        names = {
+            path_of(one) or one.source
+            for one in spec.task.mounts
+            if one.source and name in (one.source, path_of(one), one.target)
+        }
+        if not names or any("," in one for one in names):
+            backup.at(key).cannot_run(
+                f"`{given:.80}` is not a named volume of {spec.name}, or one of its mounted "
+                "absolute paths without a comma"
+            )
+        found |= names
+    return tuple(sorted(found))
 
 
 def _jobs(root: Section, stack: StackSpec) -> Iterator[JobSpec]:
@@ -22,12 +83,10 @@ def _jobs(root: Section, stack: StackSpec) -> Iterator[JobSpec]:
     taken = {one.name for one in stack.services} | {one.name for one in stack.jobs}
     saved: set[str] = set()
     for key, volume in sorted(volumes.items()):
-        own: Section | None = volume.get("x-meshswarm")
-        backup: Section | None = own.get("backup") if own else None
-        if backup is None:
+        if (backup := _backup_in(volume)) is None:
             continue
         job = f"{stack.name}_{key}-backup"
-        name = volume.get("name", key if volume.get("external") else f"{stack.name}_{key}")
+        name = _name_of(key, volume, stack.name)
         if job in taken:
             backup.cursor.fault(f"its job is named `{key:.80}-backup`, and that name is taken")
         elif name in saved:
@@ -42,7 +101,7 @@ def _jobs(root: Section, stack: StackSpec) -> Iterator[JobSpec]:
                 mode=Mode.REPLICATED_JOB,
                 replicas=0,
                 active_deadline_s=backup.get("timeout") or TIMEOUT_S,
-                backup=_spec(backup, name, stack),
+                backup=_with_import(_spec(backup, name, stack), backup, stack, root),
                 task=TaskSpec(),
             )
             yield JobSpec(name=job, stack=stack.name, service=service, schedule=_schedule(backup))
@@ -62,6 +121,35 @@ def _spec(backup: Section, volume: str, stack: StackSpec) -> BackupSpec:
         node=backup.get("node"),
         to=backup.get("to"),
     )
+
+
+def _with_import(dump: BackupSpec, backup: Section, stack: StackSpec, root: Section) -> BackupSpec:
+    restore: tuple[str, ...] | str = backup.get("restore") or ()
+    if "restore" in backup.values and not (restore and dump.before):
+        backup.at("restore").fault("must be a command that imports the dump of `before`")
+    if "rebuilds" in backup.places and "restore" not in backup.places:
+        backup.at("rebuilds").fault("says what `restore` fills, and there is no `restore`")
+    spec = next((one for one in stack.services if one.name == dump.service), None)
+    if not restore or spec is None:
+        return dump
+    if "rebuilds" in backup.places:
+        rebuilds = _data_listed(backup, "rebuilds", spec, root)
+    else:
+        rebuilds = tuple(sorted(_written(spec) - {dump.volume}))
+        if len(rebuilds) > 1:  # a wrong guess would restore the service without some of its data
+            backup.at("restore").cannot_run(
+                f"needs `rebuilds`, to say which of these it fills: {', '.join(rebuilds)}"
+            )
+    if dump.volume in rebuilds:
+        backup.at("rebuilds").fault("must not name the volume that has the dump")
+    words = ("sh", "-c", restore) if isinstance(restore, str) else restore
+    return evolve(dump, restore=words, rebuilds=rebuilds)
+
+
+def _written(spec: ServiceSpec) -> set[str]:
+    """Return the volumes and paths of its node that the service writes to."""
+    mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME and not one.read_only)
+    return {*data_paths(spec), *(one.source for one in mounts if one.source and not is_shared(one))}
 
 
 def _service(backup: Section, volume: str, stack: StackSpec) -> str | None:

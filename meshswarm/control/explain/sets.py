@@ -26,7 +26,7 @@ from meshswarm.model.volume_set import (
     TakeoverKind,
     VolumeSet,
 )
-from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.set_prospects import prospect_of
 from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of

@@ -10,7 +10,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.model.volume_set import Change, VolumeSet
 from meshswarm.store.commands import SetDesired
-from meshswarm.store.handlers.volume_sets import MAX_SETS, MAX_VOLUMES
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.volume_sets import is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,

@@ -14,7 +14,7 @@ from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_set import StandbyPolicy
-from meshswarm.store.handlers.volume_sets import MAX_SETS, NAME
+from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, NAME
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.view import View
 

@@ -1,1 +1,1 @@
-"""Write the state of a cluster to an encrypted file, and make a new cluster from it."""
+"""Back up the state, data and images of a cluster, and bring them back."""

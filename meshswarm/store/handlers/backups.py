@@ -20,7 +20,7 @@ from meshswarm.model.backup import (
 )
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.handlers import volume_transfers as transfers
-from meshswarm.store.handlers.volume_sets import put_set, without_volumes
+from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
 from meshswarm.store.lookups.backups import (
     RESUME,
     backup_under_way,

@@ -19,7 +19,8 @@ from meshswarm.model.stack_revision import (
     StackRevision,
 )
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
-from meshswarm.store.handlers import configs, files, rollouts, services, takeovers
+from meshswarm.store.handlers import configs, files, rollouts, services
+from meshswarm.store.handlers.standby import takeovers
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     last_succeeded,

@@ -52,7 +52,7 @@ def source_of(view: View, spec: BackupSpec, option: str) -> BackupSource:
         raise Unavailable(
             f"{title_of(view, transfer)} is not finished", hint="meshswarm volume moves"
         )
-    task_id = _task_for(view, node_id, spec) if spec.before else None
+    task_id = task_for(view, node_id, spec) if spec.before else None
     return BackupSource(node_id=node_id, volume=spec.volume, before=spec.before, task_id=task_id)
 
 
@@ -68,7 +68,8 @@ def keeper_of(view: View, spec: BackupSpec, source: NodeId) -> NodeId:
     return node.id
 
 
-def _task_for(view: View, node_id: NodeId, spec: BackupSpec) -> TaskId:
+def task_for(view: View, node_id: NodeId, spec: BackupSpec) -> TaskId:
+    """Return the task in which the command before the backup runs."""
     running = {
         task.service_name: task.id
         for task in tasks_using(view, node_id, [spec.volume])

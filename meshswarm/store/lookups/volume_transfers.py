@@ -9,7 +9,14 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_set import VolumeSet
-from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer, staged_name
+from meshswarm.model.volume_transfer import (
+    BEGUN,
+    TransferKind,
+    TransferPhase,
+    VolumeTransfer,
+    aside_name,
+    staged_name,
+)
 from meshswarm.store.lookups.volume_sets import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, slot_of
 from meshswarm.store.view import View
@@ -26,7 +33,8 @@ def transfer_using(view: View, node_id: NodeId, name: str) -> VolumeTransfer | N
     for row in unfinished(view):
         if name in row.names and row.locks(node_id):
             return row
-        if node_id == row.target and any(name == staged_name(one, row.id) for one in row.names):
+        own = tuple(named(one, row.id) for one in row.names for named in (staged_name, aside_name))
+        if node_id == row.target and name.removesuffix(BEGUN) in own:
             return row
     return None
 

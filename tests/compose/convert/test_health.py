@@ -103,7 +103,7 @@ def test_what_is_wrong_with_a_probe_is_told(probe: str, fault: str) -> None:
 
 def test_our_own_keys_are_listed_for_who_names_none_like_them() -> None:
     [fault] = _faults("x-meshswarm: {zebra: 1}")
-    assert fault.startswith("zebra: unknown key; there are active_deadline, autoscale, http, ")
+    assert fault.startswith("zebra: unknown key; there are active_deadline, autoscale, backup, ")
     assert "update_config" in fault
 
 

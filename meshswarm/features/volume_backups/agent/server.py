@@ -4,30 +4,26 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from pathlib import Path
-from weakref import WeakValueDictionary
 
 from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.agent.volumes.dump_commands import BEFORE, run_in_task
+from meshswarm.errors import Unavailable
 from meshswarm.features.volume_backups.agent.kept import KeptBackups
 from meshswarm.features.volume_backups.agent.staging import Staging
 from meshswarm.features.volume_backups.file import Note, Packer
 from meshswarm.formats import codec
-from meshswarm.formats.plain_text import plain_line
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts, whole_of
 from meshswarm.model import volume_backup as backups
-from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.model.backup_messages import TaskCommand
 from meshswarm.model.volume_backup import BackupSource, KeepOrder
 from meshswarm.pacing import wall_clock
 
 FOLDER = "volume-backups"
-
-QUOTED_BYTES = 400
-"""How much of a failed command's last errors is quoted. Its standard output may be data."""
 
 
 class BackupServer:
@@ -49,8 +45,6 @@ class BackupServer:
             data.node_name,
             lambda size: space.require("the backup", data_bytes=size),
         )
-        self._making: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """Backups of one volume take turns, or one would read the other's half-written dump."""
         staging = Staging(data, space)
         serve_stream(endpoint, backups.MAKE, self._make)
         serve_stream(endpoint, backups.KEEP, self._keep)
@@ -91,9 +85,11 @@ class BackupServer:
 
     async def _made(self, source: BackupSource) -> AsyncGenerator[bytes, None]:
         deletion = self._data.next_deletion(source.volume)
-        async with self._making.setdefault(source.volume, asyncio.Lock()):
+        async with self._data.turn(source.volume):
             if source.before:
-                await self._run_before(source)
+                task_id, timeout_s = source.task_id or TaskId(""), source.timeout_s
+                command = TaskCommand(task_id=task_id, argv=source.before, timeout_s=timeout_s)
+                await run_in_task(self._runtime_of, command, BEFORE)
             packer = Packer(Note(volume=source.volume, created_at_ms=wall_clock.now_ms()))
             async with self._data.reading(source.volume) as pieces:
                 yield packer.head
@@ -103,30 +99,6 @@ class BackupServer:
             if deletion.is_set():
                 raise Unavailable(f"{source.volume} was moved or restored while it was read")
             yield packer.tail()
-
-    async def _run_before(self, source: BackupSource) -> None:
-        what, errors = "the command before the backup", b""
-        if source.task_id is None or (runtime := self._runtime_of(source.task_id)) is None:
-            raise Unavailable(f"{what} cannot run: its task has ended")
-        request = PipeRequest(kind=PipeKind.RUN, argv=source.before)
-        try:
-            async with asyncio.timeout(source.timeout_s):
-                async with runtime.pipe(source.task_id, request) as pipe:
-                    while (piece := await pipe.read()) is not None:
-                        if piece.stream == "stderr":
-                            errors = (errors + piece.data)[-QUOTED_BYTES:]
-                    code = await pipe.end()
-        except TimeoutError:
-            raise MeshswarmError(f"{what} took more than {source.timeout_s:g} s") from None
-        if code != 0:
-            raise MeshswarmError(f"{what} ended with exit code {code}{_cause(code, errors)}")
-
-
-def _cause(code: int, errors: bytes) -> str:
-    """Return the end of a sentence about a failed command, on one line."""
-    if text := plain_line(errors.decode(errors="replace")):
-        return f": {text}"
-    return ": its program is missing or cannot be run" if code in (126, 127) else ""
 
 
 async def _chunks(pieces: AsyncGenerator[bytes, None]) -> AsyncIterator[Chunk]:

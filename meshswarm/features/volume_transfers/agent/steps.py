@@ -3,11 +3,14 @@
 *Invariant:* a move's target writes to and removes only volumes that this move has created.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.agent.volumes import host_folders
+from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import SILENCE_S, Description, verified
 from meshswarm.formats import codec
@@ -15,11 +18,13 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.volume_transfer import (
+    BEGUN,
     DESCRIBE,
     SEND,
     TransferKind,
     TransferPhase,
     VolumeTransfer,
+    aside_name,
     staged_name,
 )
 
@@ -59,7 +64,7 @@ class Step:
         """Do the work for each volume."""
         work = self._move if self._row.kind is TransferKind.MOVE else self._restore
         for name in self._row.names:
-            await work(name)
+            await (self._restore_folder if name in self._row.folders else work)(name)
         if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
             await self._check_received()
         if self._row.phase is TransferPhase.CHECKING and self._fetch and self._images:
@@ -91,16 +96,46 @@ class Step:
 
     async def _restore(self, name: str) -> None:
         data, staged = self._data, staged_name(name, self._row.id)
+        mark = staged + BEGUN
         match self._row.phase:
             case TransferPhase.CHECKING:
                 await data.check_plain(staged)
                 if await data.labels(name) is not None:
                     await data.check_plain(name)
                     await data.check_unused(name, may_run=True)
+                    await self._check_room_aside(name)
             case TransferPhase.COPYING:
+                if self._row.keeps_aside:
+                    await self._set_aside(name, mark)
                 await data.replace(name, staged)
             case _:
                 await data.remove(staged)
+                if self._row.keeps_aside:
+                    await data.remove(mark)
+
+    async def _check_room_aside(self, name: str) -> None:
+        """Check the room for a copy of a set's volume. Other volumes are kept by hard links."""
+        if self._row.keeps_aside and await self._data.is_in_set(name):
+            await self._require(f"the present data of {name}", await self._data.size(name) or 0)
+
+    async def _set_aside(self, name: str, mark: str) -> None:
+        """Copy the present data once. The volume `mark` tells later attempts that this is done."""
+        data, aside = self._data, aside_name(name, self._row.id)
+        await data.check_plain(staged_name(name, self._row.id))  # a prune takes it with the mark
+        if await data.labels(mark) is None and await data.labels(name) is not None:
+            await data.check_unused(name)
+            await data.create_own(aside)
+            await data.replace(aside, name)
+        await data.create_own(mark)
+
+    async def _restore_folder(self, name: str) -> None:
+        folder, row = Path(self._row.folders[name]), self._row
+        if row.phase is TransferPhase.COPYING:
+            await self._data.swap(name, folder, row.id)
+            return
+        work = host_folders.check if row.phase is TransferPhase.CHECKING else host_folders.discard
+        with translated(self._data.node_name):
+            await asyncio.to_thread(work, folder, row.id)
 
     async def _check(self, name: str) -> None:
         found = await _described(await self._reach(self._row.source), name)

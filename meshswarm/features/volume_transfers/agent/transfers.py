@@ -140,6 +140,5 @@ async def _result(report: ReportTransfer, step: Step) -> ReportTransfer:
         # A manager that lags behind the log denies the call.
         if isinstance(error, Unavailable | Denied):
             return evolve(report, obstacle=error.message)
-        obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
-        return evolve(report, obstacle=obstacle, is_lasting=True)
+        return evolve(report, obstacle=error.sentence, is_lasting=True)
     return evolve(report, is_done=True, size_bytes=step.size_bytes, warning=step.warning)

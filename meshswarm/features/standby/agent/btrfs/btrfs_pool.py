@@ -327,15 +327,35 @@ class BtrfsPool:
         """Take a snapshot of the live data, with all writes that were made before the call."""
         data = self._data(set_id, name)
         async with self._changing(set_id) as folder:
-            if await self._do(system.has_subvolumes, folder / "live"):
-                raise Conflict(
-                    "a volume contains btrfs subvolumes, which no copy would have",
-                    hint=f"replace them by folders; `btrfs subvolume list -o {folder}/live` there",
-                )
+            await self._check_flat(folder / "live")
             await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
             await self._do(system.sync, folder)
             if not await self._do(data.exists):
                 await system.run("btrfs", "subvolume", "snapshot", "-r", folder / "live", data)
+
+    @asynccontextmanager
+    async def frozen(self, set_id: str) -> AsyncIterator[Path]:
+        """Yield the folder of the set's volumes in a new snapshot, which ends with the block.
+
+        The snapshot lies in the trash, so that it is swept away if this process dies.
+        """
+        live, copy = self.root / "sets" / set_id / "live", self.root / "trash" / f"backup-{set_id}"
+        async with self.used():
+            await self.discard(copy)
+            await self._check_flat(live)
+            await self._do(system.sync, live)
+            await system.run("btrfs", "subvolume", "snapshot", "-r", live, copy)
+            try:
+                yield copy / "volumes"
+            finally:
+                await self.discard(copy)
+
+    async def _check_flat(self, live: Path) -> None:
+        if await self._do(system.has_subvolumes, live):
+            raise Conflict(
+                "a volume contains btrfs subvolumes, which no copy would have",
+                hint=f"replace them by folders; `btrfs subvolume list -o {live}` there",
+            )
 
     async def delete(self, set_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots, and the set's folder if it has no other data."""

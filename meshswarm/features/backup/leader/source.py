@@ -16,6 +16,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import PeerRole
 from meshswarm.mesh.requests import Chunk, Request, in_parts
 from meshswarm.pacing import wall_clock
+from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_slices
 
 
@@ -52,16 +53,8 @@ class BackupSource:
             case _:
                 raise Invalid("a request for a backup must have its public key")
         view = await self._proposals.read()
-        contents = Contents(
-            cluster_id=self._cluster_id,
-            cluster_name=self._cluster_name,
-            index=view.index,
-            term=view.term,
-            at_ms=wall_clock.now_ms(),
-            manager=self._name,
-            version=__version__,
-            secrets_keys=self._encryption.copies_for(public_key, view),
-        )
+        copies = self._encryption.copies_for(public_key, view)
+        contents = contents_of(view, self._cluster_id, self._cluster_name, self._name, copies)
         yield Chunk(codec.unstructure(contents))
         digest, count, turns = hashlib.blake2b(digest_size=DIGEST_BYTES), 0, self._driver.feed.turns
         await turns.next()
@@ -71,3 +64,19 @@ class BackupSource:
             yield Chunk(None, in_parts(part))
             await turns.next()
         yield Chunk(codec.unstructure(Ending(slices=count, fingerprint=digest.digest())))
+
+
+def contents_of(
+    view: View, cluster_id: ClusterId, cluster_name: str, manager: str, copies: dict[str, bytes]
+) -> Contents:
+    """Describe a backup of the view that begins now. `copies` are its keys for secrets."""
+    return Contents(
+        cluster_id=cluster_id,
+        cluster_name=cluster_name,
+        index=view.index,
+        term=view.term,
+        at_ms=wall_clock.now_ms(),
+        manager=manager,
+        version=__version__,
+        secrets_keys=copies,
+    )

@@ -21,7 +21,7 @@ from meshswarm.model.volume_set import (
 )
 from meshswarm.store.commands import LoseTask
 from meshswarm.store.handlers.placements import lose_task
-from meshswarm.store.handlers.volume_sets import (
+from meshswarm.store.handlers.standby.volume_sets import (
     MAX_MESSAGE,
     Effects,
     find_kept,

@@ -1,0 +1,1 @@
+"""Enable backups, make them, and bring data back from them."""

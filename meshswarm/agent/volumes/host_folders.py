@@ -1,0 +1,93 @@
+"""Put restored data in place of a path of the host. All functions block, and can be repeated.
+
+The new data waits beside the path, and the old data ends up there.
+"""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from meshswarm.agent.volumes import folders
+from meshswarm.errors import Conflict
+from meshswarm.model.volume_transfer import aside_name, staged_name
+
+
+def scratch_of(path: Path) -> Path:
+    """Return where the content of `path` is put together."""
+    return path.with_name(f"{path.name}.part")
+
+
+def stage_empty(path: Path, transfer_id: str) -> None:
+    """Stage an empty folder, with the owner and mode of the present one."""
+    staged = Path(staged_name(str(path), transfer_id))
+    staged.mkdir(parents=True, exist_ok=True)
+    if path.is_dir():
+        os.chown(staged, path.stat().st_uid, path.stat().st_gid)
+        shutil.copymode(path, staged)
+
+
+def check(path: Path, transfer_id: str) -> None:
+    """Raise `Conflict` if the swap would fail after the tasks have stopped."""
+    staged = Path(staged_name(str(path), transfer_id))
+    if not staged.exists():
+        raise Conflict(f"the restored data in {staged} is gone")
+    if any(path.resolve() in one.parents for one in _mount_points()):
+        raise Conflict(f"another file system is mounted below {path}", hint="unmount it first")
+    if _stays(path) and not (path.is_dir() and staged.is_dir()):
+        raise Conflict(f"{path} is a link or a mount, but not a folder", hint="remove it first")
+    if _stays(path) and folders.size_of(path) > shutil.disk_usage(path.parent).free:
+        raise Conflict(f"{path.parent} has no room to keep the present data of {path} aside")
+
+
+def swap(path: Path, transfer_id: str) -> None:
+    """Give the path its staged data, and keep its present data aside."""
+    staged, aside = (Path(named(str(path), transfer_id)) for named in (staged_name, aside_name))
+    if not staged.exists():  # an earlier attempt has renamed it
+        return
+    if _stays(path):
+        if not aside.exists():
+            scratch_of(aside).mkdir(exist_ok=True)
+            folders.replace(scratch_of(aside), path, may_link=False)
+            scratch_of(aside).rename(aside)
+            folders.sync(aside)
+        folders.replace(path.resolve(), staged, may_link=False)
+    else:
+        if path.exists() and not aside.exists():
+            path.rename(aside)
+        staged.rename(path)
+        folders.sync(path)
+
+
+def _stays(path: Path) -> bool:
+    """Return whether the path leads to another place, which must get the data."""
+    return path.is_symlink() or path.resolve() in _mount_points()
+
+
+def _mount_points() -> set[Path]:
+    lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    fields = (line.split()[4].decode("unicode_escape").encode("latin-1") for line in lines)
+    return {Path(os.fsdecode(one)) for one in fields}
+
+
+def discard(path: Path, transfer_id: str) -> None:
+    """Delete the staged data of the path."""
+    staged = Path(staged_name(str(path), transfer_id))
+    delete(scratch_of(staged))
+    delete(staged)
+
+
+def delete(path: Path) -> None:
+    """Delete a file or folder, if it exists."""
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def has_changed(path: Path, since_ns: int) -> bool:
+    """Return whether a file at or below the path was written, added or removed since that time."""
+    since = f"@{since_ns // 10**9}.{since_ns % 10**9:09}"
+    argv = ["find", str(path), "-newerct", since, "-print", "-quit"]
+    found = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    return bool(found.stdout or found.returncode)  # it fails if a file vanishes

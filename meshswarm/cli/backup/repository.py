@@ -1,0 +1,247 @@
+"""`meshswarm backup`: enable backups to a repository, make them, list them and try them."""
+
+from typing import Annotated, Any
+
+import typer
+from attrs import evolve, fields_dict
+
+from meshswarm.actions.backups import enabling, restoring, running
+from meshswarm.actions.events import Tell
+from meshswarm.cli.backup import rows
+from meshswarm.cli.backup.bring_back import STATUS, restore
+from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
+from meshswarm.cli.backup.secret import PassphraseFile
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Detach, Format, Options, Output, options_of
+from meshswarm.cli.terminal.output import Listing, show, show_document
+from meshswarm.cli.terminal.progress import act, printing
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.errors import MeshswarmError
+from meshswarm.features.backup.decide.restores import all_data_named
+from meshswarm.formats.wording import listed
+from meshswarm.model.backup import MAX_KEEP, Keep
+from meshswarm.pacing import wall_clock
+from meshswarm.store.lookups import backups
+from meshswarm.store.view import Table, View
+
+app = typer.Typer(
+    no_args_is_help=True, help="Back up the cluster's state, data and images, and restore them."
+)
+
+
+def _setting(name: str, metavar: str, sentence: str, first: str) -> object:
+    return typer.Option(name, metavar=metavar, help=sentence, show_default=f"as before, or {first}")
+
+
+@app.command("enable")
+def enable(
+    ctx: typer.Context,
+    repository: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[REPOSITORY]",
+            help="The storage: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or a path that all "
+            "nodes share. Leave it out to keep the repository and its login.",
+        ),
+    ] = None,
+    passphrase_file: PassphraseFile = None,
+    schedule: Annotated[
+        str | None, _setting("--schedule", "CRON", "When to back up, or `off`.", "0 4 * * *")
+    ] = None,
+    drill: Annotated[
+        str | None, _setting("--drill", "CRON", "When to try a restore, or `off`.", "0 6 * * 0")
+    ] = None,
+    timezone: Annotated[
+        str | None, _setting("--timezone", "ZONE", "The time zone of both schedules.", "UTC")
+    ] = None,
+    keep: Annotated[
+        str | None,
+        _setting(
+            "--keep",
+            "RULES",
+            "Which backups to keep: rules, a number of last ones, or `all`.",
+            "last=3,daily=7,weekly=4,monthly=6",
+        ),
+    ] = None,
+    env_file: EnvFile = None,
+    ssh_key: SshKey = None,
+    cacert: CaCertificate = None,
+    output: Output = None,
+) -> None:
+    """Back up the whole cluster to a restic repository on a schedule.
+
+    The repository is created if it does not exist. Keep its passphrase and login outside the
+    cluster: nothing can be restored without them.
+
+    Example: `meshswarm backup enable s3:https://s3.example.com/shop --passphrase-file pass.txt`
+    """
+    options = options_of(ctx, output)
+    given = {"schedule": schedule, "drills": drill, "timezone": timezone}
+    settings: dict[str, Any] = {
+        name: "" if text == "off" else text for name, text in given.items() if text is not None
+    }
+    if keep is not None:
+        settings["keep"] = keep_of(keep)
+    files = (passphrase_file, env_file, ssh_key, cacert)
+    if repository is not None:
+        access = repository_of(repository, *files, is_new=True)
+        with printing(options) as tell:
+            ask(options, lambda client: enabling.enable(client, access, tell=tell, **settings))
+    elif any(files):
+        raise typer.BadParameter("a passphrase or login needs it too", param_hint="REPOSITORY")
+    else:
+        ask(options, lambda client: enabling.change(client, is_enabled=True, **settings))
+    if not _show_status(options).backups:
+        say("hint: make the first backup now: meshswarm backup run")
+
+
+def keep_of(text: str) -> Keep | None:
+    """Read the value of `--keep`. Rules that it does not name keep nothing."""
+    if text == "all":
+        return None
+    rules = dict.fromkeys(fields_dict(Keep), 0)
+    for rule in text.split(","):
+        name, _, amount = rule.strip().rpartition("=")
+        is_amount = amount.isdecimal() and len(amount) < 9 and 0 < int(amount) <= MAX_KEEP
+        if (name or "last") not in rules or not is_amount:
+            raise typer.BadParameter(
+                f"{rule!r} is not a rule such as daily=7; each of {listed(list(rules))} takes a "
+                f"number from 1 to {MAX_KEEP}",
+                param_hint="--keep",
+            )
+        rules[name or "last"] = int(amount)
+    return Keep(**rules)
+
+
+@app.command("run")
+def run(
+    ctx: typer.Context,
+    accept_sizes: Annotated[
+        bool, typer.Option("--accept-sizes", help="Accept that some data has become much smaller.")
+    ] = False,
+    detach: Detach = False,
+    output: Output = None,
+) -> None:
+    """Make a backup now. No service stops for it.
+
+    Example: `meshswarm backup run`
+    """
+    options = options_of(ctx, output)
+
+    async def work(client: Client, *, tell: Tell) -> None:
+        made = await running.run(client, accepts_sizes=accept_sizes, detach=detach, tell=tell)
+        listing = rows.backup_listing([made], wall_clock.now_ms())
+        show(options, evolve(listing, columns=listing.columns[:-1], document=listing.rows[0]))
+        running.check_whole(made)
+
+    act(options, work, "meshswarm backup ls")
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    name: Annotated[
+        str | None,
+        typer.Argument(metavar="[NAME]", help="Show only the data of this service or volume."),
+    ] = None,
+    filters: Filters = None,
+    watch: Watch = False,
+    output: Output = None,
+) -> None:
+    """List the backups with their age and contents, the newest first.
+
+    Example: `meshswarm backup ls shop_db`
+    """
+
+    async def make(_: Client, view: View) -> Listing:
+        backups.find_plan(view)
+        found = backups.newest_first(view)
+        if name is not None:
+            names = {one.name for one in all_data_named(view, name)}
+            found = [evolve(b, parts=tuple(p for p in b.parts if p.name in names)) for b in found]
+            found = [one for one in found if one.parts]
+        return rows.backup_listing(found, wall_clock.now_ms())
+
+    show_list(options_of(ctx, output), backups.TABLES, make, filters=filters, watch=watch)
+
+
+@app.command("status")
+def status(ctx: typer.Context, output: Output = None) -> None:
+    """Show the schedules, the last drill, and data without a backup.
+
+    Example: `meshswarm backup status`
+    """
+    _show_status(options_of(ctx, output))
+
+
+def _show_status(options: Options) -> View:
+    view = ask(options, lambda client: client.read(*backups.TABLES, Table.VOLUME_TRANSFERS))
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, rows.status_document(view, wall_clock.now_ms()))
+    else:
+        lines = rows.status_lines(view, wall_clock.now_ms())
+        print("\n".join(f"{heading:15}{text}" for heading, text in lines if text))
+    return view
+
+
+app.command("restore")(restore)
+
+
+@app.command("drill")
+def drill(ctx: typer.Context, output: Output = None) -> None:
+    """Try the newest backup now, without touching the running services.
+
+    Each service is started on a restored copy of its data, without a network, and removed again.
+
+    Example: `meshswarm backup drill`
+    """
+    options = options_of(ctx, output)
+
+    async def work(client: Client, *, tell: Tell) -> None:
+        view = await client.read(*restoring.TABLES)
+        ended = await restoring.carried_out(client, restoring.planned_drills(view), tell)
+        show(options, rows.restore_listing(view, ended))
+        if failed := [row.title for row in ended if row.failure]:
+            raise MeshswarmError(
+                f"the drill of {listed(failed)} has failed", hint="meshswarm help backup"
+            )
+
+    act(options, work, STATUS)
+
+
+@app.command("cancel")
+def cancel(ctx: typer.Context, output: Output = None) -> None:
+    """End the backup, drills and restores that are under way. No data is changed.
+
+    Example: `meshswarm backup cancel`
+    """
+    options = options_of(ctx, output)
+    listing = effects(ask(options, running.cancel))
+    show(options, evolve(listing, if_empty="nothing is under way that can be cancelled"))
+
+
+@app.command("disable")
+def disable(ctx: typer.Context, output: Output = None) -> None:
+    """Stop the schedules of backups and drills. The backups stay, and can be restored.
+
+    Example: `meshswarm backup disable`
+    """
+    options = options_of(ctx, output)
+    ask(options, lambda client: enabling.change(client, is_enabled=False))
+    _show_status(options)
+
+
+@app.command("resume")
+def resume(ctx: typer.Context, output: Output = None) -> None:
+    """Let a restored cluster send alerts, run jobs and make backups.
+
+    Run this once the original cluster is gone.
+
+    Example: `meshswarm backup resume`
+    """
+    options = options_of(ctx, output)
+    ask(options, lambda client: enabling.change(client, is_held=False))
+    _show_status(options)

@@ -1,0 +1,152 @@
+"""Describe backups, restores and their plan, for programs and for people."""
+
+from collections.abc import Iterator, Sequence
+
+from attrs import asdict
+
+from meshswarm.actions.backups.restoring import state_of
+from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.cli.terminal.rows import instant
+from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
+from meshswarm.formats.wording import age, listed, size
+from meshswarm.model.backup import Backup, Part, Restore
+from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+
+def part_row(part: Part) -> Row:
+    """Return a part of a backup."""
+    return {
+        "kind": part.kind.value,
+        "name": part.name,
+        "node": part.node or None,
+        "snapshot": part.snapshot or None,
+        "size_bytes": part.size_bytes,
+        "added_bytes": part.added_bytes,
+        "shrunk": part.has_shrunk,
+        "changed_while_read": part.is_torn,
+        "failure": part.failure or None,
+    }
+
+
+def backup_row(backup: Backup) -> Row:
+    """Return a backup."""
+    saved = [one for one in backup.parts if one.snapshot]
+    ended = "whole" if backup.is_whole else "partial" if saved else "failed"
+    notes = [f"{one.name} has shrunk" for one in saved if one.has_shrunk]
+    notes += [f"{one.name} changed while it was read" for one in saved if one.is_torn]
+    return {
+        "name": backup.id,
+        "started_at": instant(backup.started_at_ms),
+        "ended_at": instant(backup.ended_at_ms) if backup.ended_at_ms else None,
+        "state": ended if backup.ended_at_ms else "running",
+        "size_bytes": sum(one.size_bytes for one in saved),
+        "added_bytes": sum(one.added_bytes for one in saved),
+        "message": listed([*backup.failures, *notes], "; ", most=2),
+        "parts": [part_row(one) for one in backup.parts],
+    }
+
+
+def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
+    """Return a table of backups."""
+    by_id = {row.id: row for row in rows}
+
+    def contents(row: Row) -> str:
+        names = dict.fromkeys(one.name for one in by_id[str(row["name"])].parts if one.snapshot)
+        return listed(list(names), ", ", most=4)
+
+    columns = (
+        Column("BACKUP", "name", is_kept=True),
+        Column("AGE", lambda row: age(by_id[str(row["name"])].started_at_ms, now_ms), is_kept=True),
+        Column("STATE", "state", is_kept=True),
+        Column("SIZE", lambda row: size(row["size_bytes"])),
+        Column("NEW", lambda row: size(row["added_bytes"])),
+        Column("CONTENTS", contents),
+        Column("MESSAGE", "message", is_note=True),
+    )
+    empty = "there is no backup yet; `meshswarm backup run` makes one"
+    return Listing(columns=columns, rows=[backup_row(one) for one in rows], if_empty=empty)
+
+
+def restore_row(view: View, row: Restore) -> Row:
+    """Return a restore or a drill."""
+    return {
+        "name": row.title,
+        "backup": row.backup,
+        "node": name_of(view, row.node_id),
+        "state": ("failed" if row.failure else "done") if row.is_over else "running",
+        "message": state_of(view, row),
+        "ended_at": instant(row.ended_at_ms) if row.ended_at_ms else None,
+    }
+
+
+def restore_listing(view: View, rows: Sequence[Restore]) -> Listing:
+    """Return a table of restores or drills."""
+    columns = (
+        Column("NAME", "name", is_kept=True),
+        Column("BACKUP", "backup"),
+        Column("NODE", "node"),
+        Column("RESULT", "message", is_note=True),
+    )
+    return Listing(columns=columns, rows=[restore_row(view, one) for one in rows])
+
+
+def status_document(view: View, now_ms: int) -> Row:
+    """Return the plan, and how well it works."""
+    plan, rows = backups.find_plan(view), _by_time(view)
+    backup_ms, drill_ms = next_backup_ms(view, plan), next_drill_ms(plan)
+    return {
+        "repository": plan.repository,
+        "state": "held" if plan.is_held else "enabled" if plan.is_enabled else "disabled",
+        "schedule": plan.schedule or None,
+        "drill_schedule": plan.drills or None,
+        "timezone": plan.timezone,
+        "keep": asdict(plan.keep) if plan.keep else None,
+        "next_backup_at": instant(backup_ms) if backup_ms else None,
+        "next_drill_at": instant(drill_ms) if drill_ms else None,
+        "last_backup": next(map(backup_row, backups.newest_first(view)), None),
+        "drills": [restore_row(view, one) for one in rows if one.is_drill],
+        "restores": [restore_row(view, one) for one in rows if not one.is_drill],
+        "unsaved": sorted({one.name for one in backups.unsaved(view)}),
+        "excluded": _excluded(view),
+        "troubles": [f"{one.text}: {one.command}" for one in backups.troubles(view, now_ms)],
+    }
+
+
+def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
+    """Yield the same for people, as headings with their texts. Troubles come first."""
+    plan = backups.find_plan(view)
+
+    def due(at_ms: int | None, schedule: str) -> str:
+        return f"{backups.time_of(view, at_ms)} ({schedule})" if at_ms else "not scheduled"
+
+    if plan.is_held:
+        yield "on hold", f"this cluster was restored; {backups.RESUME}"
+    elif not plan.is_enabled:
+        yield "disabled", "to follow the schedules again: meshswarm backup enable"
+    yield from (("trouble", f"{one.text}: {one.command}") for one in backups.troubles(view, now_ms))
+    yield "repository", plan.repository
+    for last in backups.newest_first(view)[:1]:
+        when, state = backups.time_of(view, last.started_at_ms), backup_row(last)["state"]
+        yield "last backup", f"{when}, {age(last.started_at_ms, now_ms)} ago, {state}"
+    yield "next backup", due(next_backup_ms(view, plan), plan.schedule)
+    yield "next drill", due(next_drill_ms(plan), plan.drills)
+    rules = asdict(plan.keep).items() if plan.keep else ()
+    yield "keep", ",".join(f"{rule}={amount}" for rule, amount in rules if amount) or "all"
+    unnamed = {one.service for one in view.held_volumes.values() if one.unnamed_of in view.services}
+    yield "not saved yet", ", ".join(sorted({one.name for one in backups.unsaved(view)}))
+    yield "excluded", ", ".join(_excluded(view))
+    yield "never saved", f"the unnamed volumes of {listed(sorted(unnamed))}" if unnamed else ""
+    for row in _by_time(view):
+        if row.is_drill or not row.is_over or now_ms - row.ended_at_ms < 24 * 3_600_000:
+            text = f"{row.title}, {age(row.started_at_ms, now_ms)} ago, {state_of(view, row)}"
+            yield "drill" if row.is_drill else "restore", text
+
+
+def _excluded(view: View) -> list[str]:
+    return sorted({one.name for one in backups.data_in(view) if one.is_excluded})
+
+
+def _by_time(view: View) -> list[Restore]:
+    return sorted(view.restores.values(), key=lambda row: (row.started_at_ms, row.title))

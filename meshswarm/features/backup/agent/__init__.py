@@ -1,0 +1,1 @@
+"""Move data between this node and the repository."""

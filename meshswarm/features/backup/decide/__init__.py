@@ -1,0 +1,1 @@
+"""Decide what a backup saves, which backups stay, and how data comes back."""

@@ -1,0 +1,120 @@
+"""Decide when a backup is due, and what each node saves for it."""
+
+from collections.abc import Callable, Iterable, Sequence
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.formats import cron
+from meshswarm.ids import NodeId
+from meshswarm.model.backup import BackupPlan, Part, PartKind
+from meshswarm.model.backup_messages import SaveOrder, TaskCommand
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_backup import TIMEOUT_S
+from meshswarm.store.lookups.backups import Data, data_in, dump_of, newest_with
+from meshswarm.store.lookups.volume_backups import is_lost, task_for
+from meshswarm.store.lookups.volume_sets import is_switching, set_among
+from meshswarm.store.lookups.volume_transfers import tasks_using, title_of, transfer_using
+from meshswarm.store.view import View
+
+
+def next_backup_ms(view: View, plan: BackupPlan) -> int | None:
+    """Return when the schedule starts the next backup. A missed time lies in the past."""
+    last_ms = max((row.started_at_ms for row in view.backups.values()), default=0)
+    return _next(plan, plan.schedule, last_ms)
+
+
+def next_drill_ms(plan: BackupPlan) -> int | None:
+    """Return when the schedule starts the next drill."""
+    return _next(plan, plan.drills, plan.drilled_at_ms)
+
+
+def _next(plan: BackupPlan, schedule: str, last_ms: int) -> int | None:
+    if plan.is_held or not (plan.is_enabled and schedule):
+        return None
+    return next(cron.fires_after(schedule, plan.timezone, max(last_ms, plan.since_ms)), None)
+
+
+def connected(data: Iterable[Data], ties: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
+    """Group the data. Two items of one node are in one group if they share a slot or a tie."""
+    groups: list[tuple[set[tuple[NodeId | None, str]], list[Data]]] = []
+    for one in data:
+        marks = {(one.node_id, mark) for mark in (*one.slots, *ties(one))}
+        joined = [group for group in groups if group[0] & marks]
+        groups = [group for group in groups if not group[0] & marks]
+        members = [other for _, others in joined for other in others]
+        groups.append((marks.union(*(known for known, _ in joined)), [*members, one]))
+    return [members for _, members in groups]
+
+
+def sets_with(view: View, data: Data) -> list[str]:
+    """Return the id of the volume set that has this data, if there is one."""
+    row = set_among(view, [data.name], [data.node_id]) if data.node_id else None
+    return [row.id] if row else []
+
+
+def to_save(view: View) -> list[list[Data]]:
+    """Return the data of the next backup, in groups that are read together.
+
+    The data of a removed service is saved only if it was before, since it may have been excluded.
+    """
+    data = (one for one in data_in(view) if not one.is_excluded and not _is_left(view, one))
+    wanted = (one for one in data if one.services or newest_with(view, [one]))
+    return connected(wanted, lambda one: sets_with(view, one))
+
+
+def _is_left(view: View, data: Data) -> bool:
+    """Return whether the data lies on a lost node, and no slot could wait for it elsewhere."""
+    is_global = all(slot.endswith(f".{data.node_id}") for slot in data.slots)
+    is_down = data.node_id is not None and is_lost(view, data.node_id)
+    return is_down and (is_global or not data.services)
+
+
+def part_of(data: Data) -> Part:
+    """Return the part for this data, before it is saved."""
+    return Part(kind=PartKind.DATA, name=data.name, node=data.node, slots=data.slots)
+
+
+def reader_of(view: View, data: Data) -> NodeId:
+    """Return the node that reads the data. Raises `Unavailable` for obstacles that may pass."""
+    if data.node_id is None:
+        for node in view.sorted_nodes():
+            tasks = () if is_lost(view, node.id) else tasks_using(view, node.id, [data.name])
+            if any(task.status.state is TaskState.RUNNING for task in tasks):
+                return node.id
+        raise Conflict("it is on shared storage, and no running task has it mounted")
+    if is_lost(view, data.node_id):
+        raise Conflict(f"it is on {data.node}, which is down")
+    if (transfer := transfer_using(view, data.node_id, data.name)) is not None:
+        raise Unavailable(f"{title_of(view, transfer)} is not finished")
+    row = set_among(view, [data.name], [data.node_id])
+    if row is not None and (is_switching(row) or not (row.is_ready or row.obstacle)):
+        raise Unavailable(f"{row.title} is being moved or set up")
+    return data.node_id
+
+
+def with_data(view: View, order: SaveOrder, data: Data, node_id: NodeId) -> SaveOrder:
+    """Add the data to a node's order. Raises `Unavailable` if its dump cannot be made now."""
+    if (dump := dump_of(view, data.name)) is not None and dump.before:
+        jobs = (job.spec.service for job in view.jobs.values())
+        timeout_s = next(one.active_deadline_s for one in jobs if one.backup == dump) or TIMEOUT_S
+        task_id = task_for(view, node_id, dump)
+        command = TaskCommand(task_id=task_id, argv=dump.before, timeout_s=timeout_s)
+        before, rebuilt = {**order.before, data.name: command}, (*order.rebuilt, *dump.rebuilds)
+        order = evolve(order, before=before, rebuilt=rebuilt)
+    if (row := set_among(view, [data.name], [node_id])) is not None and row.is_ready:
+        order = evolve(order, volume_sets={**order.volume_sets, data.name: row.id})
+    return evolve(order, parts=(*order.parts, part_of(data)))
+
+
+def image_nodes(view: View) -> Sequence[NodeId]:
+    """Return the nodes that can handle images. Managers come first, since they keep all of them."""
+    nodes = [
+        node
+        for node in view.sorted_nodes()
+        if node.state is NodeState.READY and RuntimeKind.DOCKER in node.description.runtimes
+    ]
+    nodes.sort(key=lambda one: (one.role is not NodeRole.MANAGER, bool(one.description.low_disk)))
+    return [node.id for node in nodes]

@@ -1,0 +1,238 @@
+"""Plan restores and drills: which data comes from which backup, and onto which node."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from attrs import evolve
+
+from meshswarm.control.scheduling.filters import refusal
+from meshswarm.control.scheduling.loads import load_of
+from meshswarm.control.ties.groups import groups_in
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.features.backup.decide.orders import connected, image_nodes, sets_with
+from meshswarm.features.backup.decide.trials import is_drilled
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId, digest_id
+from meshswarm.model.backup import Backup, Import, PartKind, Restore
+from meshswarm.model.host_data import device_path, is_path
+from meshswarm.model.node import Node
+from meshswarm.model.service import ServiceSpec
+from meshswarm.store.lookups.backups import (
+    Data,
+    check_target,
+    data_in,
+    data_name,
+    dump_of,
+    newest_first,
+    newest_with,
+    part_for,
+    spec_named,
+    time_of,
+)
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volumes import name_for
+from meshswarm.store.view import View
+
+
+def all_data_named(view: View, name: str) -> list[Data]:
+    """Return the data of the service, slot, volume, path or stack with this name."""
+    known = data_in(view)
+    found = [one for one in known if name in one.services or (name in one.slots and one.services)]
+    found = found or [one for one in known if one.name == name]
+    found = found or [one for one in known if name in {s.stack for s in _specs(view, [one])}]
+    if not found:
+        raise NotFound(
+            f"there is no service, volume or stack {name!r:.100} with data",
+            hint="`meshswarm volume ls` lists the data; start a removed service once, and then "
+            "restore it",
+        )
+    return found
+
+
+def data_named(view: View, name: str) -> list[Data]:
+    """Return the data that a restore of this name means. If some of it is stranded, only that."""
+    found = all_data_named(view, name)
+    own = [one for one in found if one.node_id is not None]
+    if not own:
+        raise Invalid(
+            f"{found[0].name} is on storage that the nodes share, which meshswarm never overwrites",
+            hint="get its files with plain restic, as `meshswarm help backup` shows",
+        )
+    return [one for one in own if is_stranded(view, one)] or own
+
+
+def is_stranded(view: View, data: Data) -> bool:
+    """Return whether the data is on a lost node, and belongs to a slot that can change its node."""
+    is_global = bool(data.slots) and all(slot.endswith(f".{data.node_id}") for slot in data.slots)
+    return data.node_id is not None and is_lost(view, data.node_id) and not is_global
+
+
+def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
+    """Group the data by restore. From a lost node, all data that is tied to it comes along."""
+    tied = groups_in(view)
+
+    def ties(one: Data) -> Iterator[str]:
+        yield from sets_with(view, one)
+        for slot, spec in _users(view, [one]):
+            yield from tied[spec.name].names if spec.name in tied else ()
+            if spec.task.anchor_service:
+                yield f"{spec.task.anchor_service}.{slot.rpartition('.')[2]}"
+
+    stranded = connected((one for one in data_in(view) if is_stranded(view, one)), ties)
+    present = [one for one in data if one.node_id and not is_lost(view, one.node_id)]
+    return [*(g for g in stranded if any(one in data for one in g)), *connected(present, ties)]
+
+
+def plan_restore(
+    view: View,
+    group: Sequence[Data],
+    *,
+    until_ms: int | None = None,
+    node: Node | None = None,
+    planned: Sequence[Restore] = (),
+) -> Restore:
+    """Return the restore of a group from the newest backup, or the newest up to `until_ms`.
+
+    `planned` are the restores that begin with it. Raises `NotFound` if no backup has the data, and
+    `Conflict` if no node can take it.
+    """
+    source = group[0].node_id
+    assert source is not None, "shared data is never restored"
+    row = _content(view, group, source, until_ms)
+    if is_lost(view, source):
+        target = _target(view, group, [node] if node else view.sorted_nodes(), planned)
+        row = evolve(_with_empties(row, group), node_id=target, replaces=source)
+    elif node is not None and node.id != source:
+        raise Conflict(
+            f"the data of {row.title} is on {group[0].node}, so it is restored there",
+            hint="leave out --node, and use `meshswarm volume move` afterwards",
+        )
+    check_target(view, row)
+    return row
+
+
+def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int | None) -> Restore:
+    services = sorted({name for one in group for name in one.services})
+    title = listed(services or [one.name for one in group], most=3)
+    wanted = [one for one in group if not one.is_excluded]
+    backup = newest_with(view, [one for one in wanted if one.services] or wanted, until_ms)
+    if backup is None:
+        when = "" if until_ms is None else f" up to {time_of(view, until_ms)}"
+        raise NotFound(f"no backup{when} has the data of {title}", hint="meshswarm backup ls")
+    parts = {one.name: part for one in wanted if (part := part_for(backup, one))}
+    users, names = _users(view, group), {one.name for one in group}
+    imports, trials, rebuilt = [], {}, set()
+    for dump in (one for name in parts if (one := dump_of(view, name)) and one.restore):
+        for slot, spec in [user for user in users if user[1].name == dump.service][:1]:
+            own = {name_for(one, spec.name, slot.rpartition(".")[2]) for one in dump.rebuilds}
+            if own <= names:  # otherwise the user has asked for the dump's volume alone
+                imports.append(Import(service=spec.name, command=dump.restore))
+                trials[spec.name] = slot
+                rebuilt |= own
+    devices = {
+        data_name(mount, slot): device_path(mount.driver_options)
+        for slot, spec in users
+        for mount in spec.task.mounts
+    }
+    folders = {name: name if is_path(name) else devices.get(name, "") for name in sorted(names)}
+    return Restore(
+        id=_new_id(view, node_id, group[0].name),
+        title=title,
+        backup=backup.id,
+        node_id=node_id,
+        parts=tuple(part for name, part in parts.items() if name not in rebuilt),
+        empties=tuple(sorted(rebuilt)),
+        folders={name: folder for name, folder in folders.items() if folder},
+        slots=tuple(sorted({slot for one in group for slot in one.slots})),
+        trials=tuple(trials.values()),
+        imports=tuple(imports),
+    )
+
+
+def _with_empties(row: Restore, group: Sequence[Data]) -> Restore:
+    """Let the data start empty that services need, and the backup does not have."""
+    missing = (one.name for one in group if one.services and one.name not in row.names)
+    return evolve(row, empties=(*row.empties, *missing))
+
+
+def _target(
+    view: View, group: Sequence[Data], nodes: Sequence[Node], planned: Sequence[Restore]
+) -> NodeId:
+    """Return the fitting node with the least data. A host that took the old one's name is best."""
+    names, specs = {one.name for one in group}, _specs(view, group)
+    held = [(one.node_id, one.name) for one in data_in(view)]
+    held += [(row.node_id, name) for row in planned for name in row.names]
+    reasons, fitting = [], []
+    for node in (one for one in nodes if len(nodes) == 1 or not is_lost(view, one.id)):
+        load = load_of(view, node.id)
+        against = [f"has its own {name}" for on, name in held if on == node.id and name in names]
+        for spec in specs:  # the services that it must run beside are restored with it
+            rules = tuple(one for one in spec.task.placement.affinities if one.is_apart)
+            task = evolve(spec.task, placement=evolve(spec.task.placement, affinities=rules))
+            against += map(str, filter(None, [refusal(node, task, load, spec.name)]))
+        against += [] if node.id in image_nodes(view) else ["runs no containers now"]
+        if against:
+            reasons.append(f"{node.name} {against[0]}")
+        else:
+            fitting.append(node)
+    if not fitting:
+        raise Conflict(
+            f"no node can take {listed(sorted(names), most=3)}",
+            details=reasons[:10],
+            hint="add a node, or change the placement with `meshswarm service update`",
+        )
+    amounts, needs_pool = Counter(on for on, _ in held), any(spec.standby for spec in specs)
+
+    def rank(node: Node) -> tuple[bool, bool, int]:
+        lacks_pool = needs_pool and not node.description.keeps_sets
+        return lacks_pool, group[0].node != f"old-{node.name}", amounts[node.id]
+
+    return min(fitting, key=rank).id
+
+
+def plan_drills(view: View) -> list[Restore]:
+    """Return the drills that try the newest backup of each service, and read all other parts."""
+    present = [one for one in data_in(view) if one.node_id and not is_lost(view, one.node_id)]
+    found = []
+    for group in groups_of(view, [one for one in present if one.services]):
+        if group[0].node_id and newest_with(view, (one for one in group if not one.is_excluded)):
+            row = _with_empties(_content(view, group, group[0].node_id, None), group)
+            slots = {
+                spec.name: slot for slot, spec in _users(view, group)[::-1] if is_drilled(spec)
+            }
+            found.append(evolve(row, trials=tuple(sorted(slots.values())), is_drill=True))
+    saved = (row for row in newest_first(view) if any(one.snapshot for one in row.parts))
+    backup, tried = next(saved, None), {part for row in found for part in row.parts}
+    rest = [one for one in (backup.parts if backup else ()) if one.snapshot and one not in tried]
+    nodes = image_nodes(view) or [one for one in sorted(view.nodes) if not is_lost(view, one)]
+    if backup is not None and rest and nodes:
+        title, key = "the rest of the backup", _new_id(view, nodes[0], "")
+        row = Restore(id=key, title=title, backup=backup.id, node_id=nodes[0], parts=tuple(rest))
+        found.append(evolve(row, is_drill=True))
+    return found
+
+
+def plan_images(view: View, backup: Backup) -> Restore | None:
+    """Return the restore of the images in a backup; None if it has none."""
+    parts = tuple(one for one in backup.parts if one.kind is PartKind.IMAGES and one.snapshot)
+    if not parts:
+        return None
+    if not (nodes := image_nodes(view)):
+        raise Conflict("no node with an engine can take the images", hint="meshswarm node ls")
+    key = _new_id(view, nodes[0], "")
+    return Restore(id=key, title="the images", backup=backup.id, node_id=nodes[0], parts=parts)
+
+
+def _users(view: View, group: Sequence[Data]) -> list[tuple[str, ServiceSpec]]:
+    """Return the slots that mount some of the data now, each with its spec."""
+    slots = {s for one in group for s in one.slots if s.rpartition(".")[0] in one.services}
+    specs = ((slot, spec_named(view, slot.rpartition(".")[0])) for slot in sorted(slots))
+    return [(slot, spec) for slot, spec in specs if spec is not None]
+
+
+def _specs(view: View, group: Sequence[Data]) -> list[ServiceSpec]:
+    return [spec for _, spec in _users(view, group)]
+
+
+def _new_id(view: View, node_id: NodeId, name: str) -> str:
+    return digest_id("restore", view.index, view.clock_ms, node_id, name)[:7]

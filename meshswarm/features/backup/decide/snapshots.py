@@ -1,0 +1,134 @@
+"""Tag the snapshots of a backup, and decide which backups stay."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from urllib.parse import quote
+
+from attrs import evolve, frozen
+
+from meshswarm.formats import cron
+from meshswarm.model.backup import Backup, BackupPlan, Keep, Part, PartKind
+from meshswarm.store.lookups.backups import (
+    Data,
+    data_in,
+    find_plan,
+    newest_first,
+    part_for,
+    restores_under_way,
+)
+from meshswarm.store.view import View
+
+MARK = "meshswarm"
+"""The tag of all snapshots that clusters make. Other snapshots are never touched."""
+
+SHRUNK = 10
+"""Data has shrunk if it is empty, or this many times smaller than it was."""
+
+SMALL_BYTES = 64 << 10
+"""Data below this size counts as shrunk only if it becomes empty."""
+
+
+@frozen(kw_only=True)
+class Snapshot:
+    """A snapshot as the repository lists it."""
+
+    id: str
+    series: str
+    backup: str
+    is_state: bool = False
+
+
+@frozen(kw_only=True)
+class Tidying:
+    """The changes to the list of backups and to the repository after a backup."""
+
+    backups: tuple[str, ...]
+    """The backups that have expired."""
+    snapshots: tuple[str, ...]
+    """Their snapshots, and those of interrupted attempts."""
+    lost: tuple[str, ...]
+    """The snapshots that the cluster lists, but the repository does not have."""
+
+
+def tags_for(plan: BackupPlan, backup: Backup) -> tuple[str, ...]:
+    """Return the tags that all snapshots of a backup have."""
+    return MARK, f"cluster={plan.series}", f"backup={backup.id}"
+
+
+def tag_of(part: Part) -> str:
+    """Return the tag that says what a snapshot has. A tag cannot contain a comma."""
+    return f"data={quote(part.name)}" if part.kind is PartKind.DATA else part.kind.value
+
+
+def snapshot_of(snapshot_id: str, tags: Sequence[str]) -> Snapshot:
+    """Read the tags of a snapshot."""
+    values = dict(tag.partition("=")[::2] for tag in tags)
+    return Snapshot(
+        id=snapshot_id,
+        series=values.get("cluster", ""),
+        backup=values.get("backup", ""),
+        is_state=PartKind.STATE.value in tags,
+    )
+
+
+def judged(view: View, backup: Backup, part: Part) -> Part:
+    """Return a new part, marked if its data has shrunk."""
+    if backup.accepts_sizes or part.kind is not PartKind.DATA or not part.snapshot:
+        return part
+    data = Data(name=part.name, node_id=None, node=part.node, slots=part.slots, services=())
+    earlier = (part_for(row, data) for row in newest_first(view) if row.id != backup.id)
+    before = next((one.size_bytes for one in earlier if one and not one.has_shrunk), 0)
+    is_clear = before >= SMALL_BYTES or not part.size_bytes
+    return evolve(part, has_shrunk=is_clear and SHRUNK * part.size_bytes < before)
+
+
+def kept(keep: Keep, timezone: str, backups: Sequence[Backup]) -> set[str]:
+    """Return the ids of those backups that the rules keep. The backups come newest first.
+
+    As in restic, only periods with a backup count. So time alone removes no backup.
+    """
+    found, zone = {row.id for row in backups[: max(1, keep.last)]}, cron.zone_named(timezone)
+    for amount, period in ((keep.daily, "%F"), (keep.weekly, "%G %V"), (keep.monthly, "%Y %m")):
+        newest: dict[str, str] = {}
+        for row in backups:
+            at = datetime.fromtimestamp(row.started_at_ms // 1_000, zone)
+            newest.setdefault(at.strftime(period), row.id)
+        found.update(list(newest.values())[:amount])
+    return found
+
+
+def _staying(view: View, keep: Keep, timezone: str) -> set[str]:
+    """Apply the rules to each volume's good backups, so that bad ones push none of them out."""
+    rows = newest_first(view)
+    series = [[row for row in rows if not row.failures], list(filter(_has_state, rows))]
+    for data in (one for one in data_in(view) if not one.is_excluded):
+        parts = ((row, part_for(row, data)) for row in rows)
+        series.append([row for row, part in parts if part and not part.has_shrunk])
+    in_use = {row.backup for row in restores_under_way(view)} | {row.id for row in rows[:1]}
+    return in_use.union(*(kept(keep, timezone, one) for one in series))
+
+
+def _has_state(backup: Backup) -> bool:
+    return any(one.kind is PartKind.STATE and one.snapshot for one in backup.parts)
+
+
+def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
+    """Compare the cluster's list with the repository's. Snapshots of unknown backups stay."""
+    plan = find_plan(view)
+    staying = _staying(view, plan.keep, plan.timezone) if plan.keep else set(view.backups)
+    used = {part.snapshot for key in staying for part in view.backups[key].parts} - {""}
+    short = {_short(one) for one in used}
+    own = [one for one in listed if one.series == plan.series and one.backup in view.backups]
+    # A restored cluster does not list the snapshot of the state from which it came.
+    spare = [one for one in own if not (one.is_state and one.backup in staying)]
+    present = {_short(one.id) for one in listed}
+    return Tidying(
+        backups=tuple(sorted(set(view.backups) - staying)),
+        snapshots=tuple(one.id for one in spare if plan.keep and _short(one.id) not in short),
+        lost=tuple(sorted(one for one in used if _short(one) not in present)),
+    )
+
+
+def _short(snapshot_id: str) -> str:
+    """Return the beginning of an id, which is all that `restic backup` 0.14 reports."""
+    return snapshot_id[:8]

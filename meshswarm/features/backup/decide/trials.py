@@ -1,0 +1,112 @@
+"""Make the temporary service that runs on restored data, and judge its task.
+
+*Invariant:* a trial has no network, and can write to nothing but its own data.
+"""
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict
+from meshswarm.model.backup import DRILL, TRIAL, Restore, trial_name
+from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, path_of, paths_in
+from meshswarm.model.network import NetworkMode
+from meshswarm.model.placement import Placement
+from meshswarm.model.powers import HARMLESS_OPTIONS, powers_of
+from meshswarm.model.probe import Probes
+from meshswarm.model.resources import Resources
+from meshswarm.model.service import (
+    Comparison,
+    Constraint,
+    RestartCondition,
+    RestartPolicy,
+    ServiceSpec,
+)
+from meshswarm.model.task import Health, Task
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_transfer import staged_name
+from meshswarm.store.lookups.backups import data_name
+from meshswarm.store.view import View
+
+START_S = 600.0
+"""How long a trial may take to become healthy, beyond the start period of its health check."""
+
+IMPORT_GRACE_S = 120.0
+"""The least time that a service gets to write imported data to the disk when it stops."""
+
+_OPTIONS = HARMLESS_OPTIONS - {"mac_address", "dns", "dns_opt", "dns_search"} | {
+    "cap_add",
+    "security_opt",
+}
+
+
+def is_drilled(spec: ServiceSpec) -> bool:
+    """Return whether a drill starts the service. By default, it must be able to run alone."""
+    task = spec.task
+    needs_host = powers_of(task) & {"devices", "privileged"} or task.devices
+    needs_socket = any(path_of(one).endswith(".sock") for one in task.mounts)
+    is_alone = not (spec.depends_on or needs_host or needs_socket)
+    ends = spec.mode.is_job or task.restart.condition is RestartCondition.NONE
+    choice = spec.labels.get(DRILL)
+    return choice == "true" if choice else is_alone and not ends
+
+
+def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
+    """Return the service that runs the slot's task on the data which the restore has fetched."""
+    mounts = (_mount(spec, mount, data_name(mount, slot), row) for mount in spec.task.mounts)
+    task = evolve(
+        spec.task,
+        mounts=tuple(filter(None, mounts)),
+        labels={},
+        ports=(),
+        networks=(),
+        network_mode=NetworkMode.NONE,
+        network_service=None,
+        pid_service=None,
+        ipc_service=None,
+        devices=(),
+        probes=Probes(),  # the agent could not reach the task with them
+        options={key: value for key, value in spec.task.options.items() if key in _OPTIONS},
+        reservations=Resources(),
+        placement=Placement(),
+        constraints=(Constraint(key="node.id", comparison=Comparison.EQUAL, value=row.node_id),),
+        restart=RestartPolicy(condition=RestartCondition.NONE),
+        stop_after_s=None,
+        stop_grace_period_s=0
+        if row.is_drill
+        else max(spec.task.stop_grace_period_s, IMPORT_GRACE_S),
+    )
+    return ServiceSpec(name=trial_name(slot, row.id), labels={TRIAL: row.id}, task=task)
+
+
+def _mount(spec: ServiceSpec, mount: Mount, name: str, row: Restore) -> Mount | None:
+    if name in row.names:
+        staged = staged_name(row.folders.get(name, name), row.staging)
+        own = Mount(kind=MountKind.VOLUME, target=mount.target, read_only=mount.read_only)
+        if name in row.folders:
+            source, label = f"{staged}/{mount.subpath}".rstrip("/"), mount.selinux
+            return evolve(own, kind=MountKind.BIND, source=source, selinux=label)
+        # As an external volume it is never created empty, should somebody have pruned it.
+        return evolve(
+            own, source=staged, external=True, subpath=mount.subpath, no_copy=mount.no_copy
+        )
+    if (path := path_of(mount)) and (is_of_host(path) or path in paths_in(spec, SPECIAL_FILES)):
+        return mount if mount.read_only and path.startswith(("/etc/", "/usr/")) else None
+    is_harmless = not name or (mount.read_only and mount.kind is MountKind.BIND)
+    return mount if is_harmless else Mount(kind=MountKind.VOLUME, target=mount.target)
+
+
+def tasks_of(view: View, row: Restore, slot: str) -> list[Task]:
+    """Return the tasks of a slot's trial, even if its service is removed."""
+    name = trial_name(slot, row.id)
+    if (service := view.service_named(name)) is not None:
+        return [view.tasks[one] for one in sorted(view.tasks_by_service.get(service.id, ()))]
+    return [task for task in view.tasks_on(row.node_id) if task.service_name == name]
+
+
+def healthy_task(view: View, row: Restore, slot: str) -> Task | None:
+    """Return the task of a slot's trial once it is healthy. Raises `Conflict` if it has failed."""
+    service, tasks = slot.rpartition(".")[0], tasks_of(view, row, slot)
+    for task in tasks:
+        if task.status.state.is_terminal or task.status.health is Health.UNHEALTHY:
+            why = task.status.message or task.status.reason.value
+            raise Conflict(f"{service} does not run on the restored data: {why}")
+    return next((task for task in tasks if task.is_healthy), None)

@@ -1,0 +1,1 @@
+"""Make the backups, and carry out the restores and drills, that the log asks for."""

@@ -1,0 +1,85 @@
+"""Begin backups and drills when they are due, and work on open ones while this manager leads."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from meshswarm.errors import MeshswarmError
+from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
+from meshswarm.features.backup.decide.restores import plan_drills
+from meshswarm.features.backup.leader.backups import back_up
+from meshswarm.features.backup.leader.restores import carry_on
+from meshswarm.features.backup.leader.session import Session
+from meshswarm.pacing import wall_clock
+from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
+from meshswarm.store.topics.backups import BeginBackup, BeginRestores
+from meshswarm.store.view import Table, View
+
+log = logging.getLogger("meshswarm.backups")
+
+LOOK_S = 1.0
+"""How often a manager checks whether it leads, and whether something is due."""
+
+MAX_RESTORES, MAX_DRILLS = 4, 1
+"""How many are carried out at a time. Drills take room and processor time from running tasks."""
+
+Work = Callable[[], Awaitable[None]]
+
+
+class BackupKeeper:
+    """A part of each manager."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._driver = session, session.manager.driver
+
+    async def run(self) -> None:
+        """Work until cancelled. Work stops if its row has moved on, or leadership is lost."""
+        working: dict[str, asyncio.Task[None]] = {}
+        tables = frozenset({Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES})
+        with self._driver.feed.watching(tables) as watch:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    watch.take()
+                    view = self._session.view
+                    due = self._due(view) if self._driver.core.leads else {}
+                    for key in [key for key in working if key not in due or working[key].done()]:
+                        working.pop(key).cancel()
+                    for key in due.keys() - working.keys():
+                        working[key] = group.create_task(_attempt(key, due[key]), name="backup")
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(LOOK_S if plan_of(view) else None):
+                            await watch.wait()
+
+    def _due(self, view: View) -> dict[str, Work]:
+        if (plan := plan_of(view)) is None:
+            return {}
+        session, now_ms, rows = self._session, wall_clock.now_ms(), restores_under_way(view)
+        drills = [row for row in rows if row.is_drill]
+        restores = sorted((row for row in rows if not row.is_drill), key=lambda r: r.started_at_ms)
+        due: dict[str, Work] = {}
+        for row in (*restores[:MAX_RESTORES], *drills[:MAX_DRILLS]):
+            phase = "open" if row.phase.is_open else row.phase.value
+            due[f"restore {row.id} ({phase})"] = partial(carry_on, session, row)
+        if (backup := backup_under_way(view)) is not None:
+            due[f"backup {backup.id}"] = partial(back_up, session, backup)
+        elif (at_ms := next_backup_ms(view, plan)) is not None and at_ms <= now_ms:
+            due["the next backup"] = partial(session.propose, BeginBackup())
+        elif (at_ms := next_drill_ms(plan)) is not None and at_ms <= now_ms and not rows:
+            due["the next drill"] = self._begin_drills
+        return due
+
+    async def _begin_drills(self) -> None:
+        if drills := await asyncio.to_thread(plan_drills, self._session.view):
+            await self._session.propose(BeginRestores(restores=tuple(drills)))
+        else:  # there is no backup yet
+            await asyncio.sleep(60 * LOOK_S)
+
+
+async def _attempt(title: str, work: Work) -> None:
+    try:
+        await work()
+    except* MeshswarmError as errors:  # the row is unchanged, so the work is due again
+        log.warning("%s is tried again: %s", title, errors.exceptions[0])
+        await asyncio.sleep(5 * LOOK_S)

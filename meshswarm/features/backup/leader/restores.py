@@ -1,0 +1,139 @@
+"""Take a restore or a drill through its present phase."""
+
+import asyncio
+import logging
+from functools import partial
+
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable
+from meshswarm.features.backup.decide.trials import START_S, healthy_task, tasks_of, trial_spec
+from meshswarm.features.backup.leader.session import LONGEST_S, Session
+from meshswarm.formats.wording import seconds
+from meshswarm.model.backup import Restore, RestorePhase, trial_name
+from meshswarm.model.backup_messages import DISCARD, EXECUTE, FETCH, FetchOrder, TaskCommand
+from meshswarm.model.task import Health, Task
+from meshswarm.store.commands import PutService, RemoveService
+from meshswarm.store.lookups.backups import spec_named
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.backups import AdvanceRestore
+from meshswarm.store.view import View
+
+log = logging.getLogger("meshswarm.backups")
+
+MAX_ATTEMPTS = 5
+
+SETTLE_S, UNCHECKED_S = 3.0, 10.0
+"""How long a trial must stay up after its health check has passed, and if it has no such check."""
+
+
+async def carry_on(session: Session, row: Restore) -> None:
+    """Do the work of the restore's phase, and record the next phase."""
+    if row.phase.is_open:
+        await _advance(session, row, RestorePhase.FETCHING)
+        await _attempt(session, session.view.restores[row.id])
+    elif row.phase is RestorePhase.SWAPPING:
+        await session.until(partial(_is_swapped, row))
+        transfer = session.view.volume_transfers.get(row.staging)
+        failure = transfer.message if transfer and transfer.phase.is_failure else ""
+        await _advance(session, row, RestorePhase.CLEANING, failure)
+    else:
+        await _clean(session, row)
+
+
+async def _attempt(session: Session, row: Restore) -> None:
+    try:
+        async with asyncio.timeout(LONGEST_S):
+            await _prepare(session, row)
+        is_done = row.is_drill or not row.names
+        await _advance(session, row, RestorePhase.CLEANING if is_done else RestorePhase.SWAPPING)
+    except TimeoutError:
+        why = f"it took more than {seconds(LONGEST_S)}"
+        await _advance(session, row, RestorePhase.CLEANING, why)
+    except MeshswarmError as error:
+        if isinstance(error, Unavailable) and row.attempt < MAX_ATTEMPTS:
+            raise
+        await _advance(session, row, RestorePhase.CLEANING, error.sentence)
+
+
+async def _prepare(session: Session, row: Restore) -> None:
+    """Fetch the data, and run the trials on it. The service itself runs on meanwhile."""
+    await _end_trials(session, row)
+    async with session.pruning:
+        order = FetchOrder(repository=session.credentials.repository, restore=row)
+    _check_node(session.view, row)
+    await session.order(row.node_id, FETCH, order)
+    if row.trials:
+        await _advance(session, row, RestorePhase.TRYING)
+    importing = {one.service for one in row.imports}
+    for slot in sorted(row.trials, key=lambda one: one.rpartition(".")[0] not in importing):
+        await _try(session, row, slot)
+        await _end_trials(session, row)
+
+
+async def _try(session: Session, row: Restore, slot: str) -> None:
+    service = slot.rpartition(".")[0]
+    if (spec := spec_named(session.view, service)) is None:
+        raise Conflict(f"{service} was removed meanwhile")
+    await session.propose(PutService(spec=trial_spec(spec, slot, row)))
+    check = spec.task.healthcheck
+    patience_s = START_S + (check.start_period_s if check else 0)
+    task = await _healthy(session, row, slot, patience_s)
+    await asyncio.sleep(UNCHECKED_S if task.status.health is Health.NONE else SETTLE_S)
+    for argv in (one.command for one in row.imports if one.service == service):
+        await _healthy(session, row, slot, patience_s)
+        command = TaskCommand(task_id=task.id, argv=argv, timeout_s=LONGEST_S)
+        await session.order(row.node_id, EXECUTE, command)
+    await _healthy(session, row, slot, patience_s)
+
+
+async def _healthy(session: Session, row: Restore, slot: str, patience_s: float) -> Task:
+    def found(view: View) -> Task | None:
+        _check_node(view, row)
+        return healthy_task(view, row, slot)
+
+    try:
+        async with asyncio.timeout(patience_s):
+            return await session.until(found)
+    except TimeoutError:
+        why = [one.status.message for one in tasks_of(session.view, row, slot)]
+        late = f"{slot} was not healthy on the restored data within {seconds(patience_s)}"
+        raise Conflict(": ".join(filter(None, (late, *why)))) from None
+
+
+def _check_node(view: View, row: Restore) -> None:
+    if is_lost(view, row.node_id):
+        raise Conflict(f"{name_of(view, row.node_id)} went down")
+
+
+async def _end_trials(session: Session, row: Restore) -> None:
+    """Remove the temporary services, and wait until their tasks are gone."""
+    for slot in row.trials:
+        if (service := session.view.service_named(trial_name(slot, row.id))) is not None:
+            await session.propose(RemoveService(service_id=service.id))
+
+    def are_gone(view: View) -> bool:
+        return is_lost(view, row.node_id) or not any(tasks_of(view, row, s) for s in row.trials)
+
+    await session.until(are_gone)
+
+
+def _is_swapped(row: Restore, view: View) -> bool:
+    transfer = view.volume_transfers.get(row.staging)
+    if transfer is None or transfer.phase.is_over:
+        return True
+    return not transfer.phase.is_open and is_lost(view, row.node_id)
+
+
+async def _clean(session: Session, row: Restore) -> None:
+    await _end_trials(session, row)
+    try:
+        if not is_lost(session.view, row.node_id):
+            await session.order(row.node_id, DISCARD, row)
+    except MeshswarmError as error:  # `volume prune` removes what is left
+        log.warning("the staged data of restore %s is left: %s", row.id, error.message)
+    await _advance(session, row, RestorePhase.OVER)
+
+
+async def _advance(session: Session, row: Restore, phase: RestorePhase, failure: str = "") -> None:
+    command = AdvanceRestore(id=row.id, attempt=row.attempt, phase=phase, failure=failure)
+    await session.propose(command)

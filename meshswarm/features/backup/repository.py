@@ -1,0 +1,130 @@
+"""Open a restic repository, and write and list the snapshots of a cluster in it."""
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterable, Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Denied, NotFound
+from meshswarm.features.backup.decide.addresses import shown
+from meshswarm.features.backup.decide.snapshots import MARK, Snapshot, snapshot_of, tag_of
+from meshswarm.features.backup.restic import Restic, in_memory, output_of, parsed
+from meshswarm.model.backup import Part
+from meshswarm.model.backup_messages import Opened
+
+STATE_FILE, ARCHIVE_FILE = "cluster.backup", "volume.tar"
+"""The only files in the snapshot of the state, and in that of a volume that the engine read."""
+
+ANSWER_S = 40.0
+"""How long the storage may take to answer the first request."""
+
+MAX_LOCKS = 100
+
+
+async def identify(restic: Restic) -> str:
+    """Return the id of the repository. This shows that restic, the storage and the login work."""
+    await restic.version()
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            return str((await restic.read("cat", "config"))["id"])
+    except TimeoutError:
+        why = restic.last_words or f"there was no answer within {ANSWER_S:g} s"
+        raise Conflict(f"cannot open {shown(restic.repository.url)}: {why}") from None
+
+
+async def open_for(restic: Restic, series: str) -> Opened:
+    """Open or create the repository with the user's passphrase, and give it a key for the nodes.
+
+    :raises Conflict: if the repository has the backups of another cluster.
+    """
+    url, is_new = shown(restic.repository.url), False
+    try:
+        repository_id = await identify(restic)
+    except NotFound:
+        await restic.output("init")
+        repository_id, is_new = await identify(restic), True
+    if not is_new and any(one.series != series for one in await snapshots(restic)):
+        raise Conflict(
+            f"{url} has the backups of another cluster",
+            hint="choose another folder or bucket; to bring that cluster back, run "
+            "`meshswarm backup restore --cluster REPOSITORY` on empty hosts",
+        )
+    password = await asyncio.to_thread(_for_nodes, restic.repository.password, repository_id)
+    access = evolve(restic.repository, password=password, known_hosts=restic.known_hosts)
+    nodes, keys = Restic(access, restic.folder), list[dict[str, str]]()
+    with suppress(Denied):
+        keys = [] if is_new else await nodes.read("key", "list")
+    if not keys:
+        with in_memory(password) as file:
+            await restic.output("key", "add", f"--new-password-file={file}", f"--user={MARK}")
+        keys = await nodes.read("key", "list")
+    access = evolve(access, key_hint=next(one["id"] for one in keys if one["current"]))
+    return Opened(repository=access, repository_id=repository_id, is_new=is_new)
+
+
+def _for_nodes(passphrase: bytes, repository_id: str) -> bytes:
+    """Return the nodes' password. It is derived, so that enabling again adds no further key."""
+    salt = repository_id.encode()
+    return hashlib.scrypt(passphrase, salt=salt, n=1 << 16, r=8, p=1, maxmem=1 << 27).hex().encode()
+
+
+async def snapshots(restic: Restic) -> list[Snapshot]:
+    """Return the snapshots that clusters have made, the oldest first."""
+    listed = await restic.read("snapshots", f"--tag={MARK}")
+    return [snapshot_of(one["id"], one["tags"]) for one in listed or ()]
+
+
+async def save_path(restic: Restic, part: Part, tags: Sequence[str], path: Path) -> Part:
+    """Make a snapshot whose only entry is this file or folder, with its owner and mode."""
+    arguments = (*_saving(part, tags), "--", path.name)
+    return _saved(part, await restic.output(*arguments, cwd=path.parent))
+
+
+async def save_stream(
+    restic: Restic, part: Part, tags: Sequence[str], name: str, pieces: AsyncIterable[bytes]
+) -> Part:
+    """Make a snapshot of one file. If the pieces end with an error, no snapshot is made."""
+    arguments = (*_saving(part, tags), "--stdin", f"--stdin-filename={name}")
+    async with restic.running(*arguments, has_input=True) as process:
+        assert process.stdin is not None
+        with suppress(ConnectionError):  # restic has failed, and says why
+            async for piece in pieces:
+                process.stdin.write(piece)
+                await process.stdin.drain()
+        process.stdin.close()
+        output = await output_of(process)
+    return _saved(part, output)
+
+
+def _saving(part: Part, tags: Sequence[str]) -> tuple[str, ...]:
+    marks = (f"--tag={one}" for one in (*tags, tag_of(part)))
+    return ("backup", "--json", "--quiet", f"--host={part.node or MARK}", *marks)
+
+
+def _saved(part: Part, output: bytes) -> Part:
+    lines = (line for line in output.splitlines() if b'"message_type":"summary"' in line)
+    summary = parsed(next(lines, b""))
+    return evolve(
+        part,
+        snapshot=summary["snapshot_id"],
+        size_bytes=summary["total_bytes_processed"],
+        added_bytes=part.added_bytes + summary["data_added"],
+    )
+
+
+async def locks(restic: Restic) -> list[str]:
+    """Return the ids of the repository's locks."""
+    return (await restic.output("--no-lock", "--quiet", "list", "locks")).decode().split()
+
+
+async def break_locks(restic: Restic, dead_hosts: Collection[str]) -> None:
+    """Remove the locks if these hosts hold all of them. restic cannot remove single ones."""
+    found = await locks(restic)
+    if not 0 < len(found) <= MAX_LOCKS:
+        return
+    holders = {(await restic.read("cat", "lock", one))["hostname"] for one in found}
+    if holders.issubset(dead_hosts):
+        await restic.output("unlock", "--remove-all")

@@ -1,0 +1,277 @@
+"""Run the program `restic`, from version 0.14 on, and put its failures into words.
+
+Credentials reach restic through its environment and through files in memory, never through its
+arguments or a disk.
+"""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import signal
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+from typing import Any
+
+from meshswarm.errors import Conflict, Corrupt, Denied, MeshswarmError, NotFound
+from meshswarm.features.backup.decide.addresses import kind_of, login_in, shown, ssh_target
+from meshswarm.formats.linux_calls import memfd_create
+from meshswarm.formats.plain_text import plain_line
+from meshswarm.model.backup_messages import Repository
+
+FOLDER = "restic"
+"""The name of restic's place in a node's data directory."""
+
+OLDEST = (0, 14)
+
+RETRY_S = 45.0
+"""How long restic may repeat one failing request. Newer versions would go on for 15 minutes."""
+
+STOP_S = 5.0
+"""How long an interrupted restic may take to remove its lock."""
+
+MAX_OUTPUT_BYTES = 64 << 20
+PIECE_BYTES = 256 << 10
+QUOTED = 300
+
+INCOMPLETE = 3
+"""restic's exit code for a snapshot that lacks files which it could not read."""
+
+_PASSED_ON = re.compile(r"PATH|HOME|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
+_RETRY = re.compile(r"(.*) returned error, retrying after [^:]*: (.*)")
+_VANISHED = re.compile(r'no such file or directory|"Err":2\b')
+_ABSENT = re.compile(r"does not exist|no such file|NoSuchBucket", re.IGNORECASE)
+_DAMAGE = re.compile(
+    r"ciphertext verification|invalid data returned|wrong data returned|not found in (index|repo)"
+    r"|StreamPack|Unknown blob|Unexpected content|Load\(<data/.*(EOF|not exist|no such file)"
+)
+
+_SSH = "ssh -oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15 -oLogLevel=ERROR"
+
+
+class Restic:
+    """Runs restic on one repository. `folder` takes its cache and its temporary files."""
+
+    def __init__(self, repository: Repository, folder: Path) -> None:
+        self.repository, self.folder = repository, folder.absolute()
+        self.known_hosts = repository.known_hosts
+        """The keys of an SFTP server. If none are known, the first connection records them."""
+        self.last_words = ""
+        """The complaint of the last command, even if that command was interrupted."""
+
+    async def output(self, *arguments: str, cwd: Path | None = None, given: bytes = b"") -> bytes:
+        """Run a command with this standard input, and return its output."""
+        async with self.running(*arguments, cwd=cwd, has_input=bool(given)) as process:
+            if process.stdin is not None:
+                process.stdin.write(given)
+                process.stdin.close()
+            return await output_of(process)
+
+    async def read(self, *arguments: str) -> Any:
+        """Run a command that changes nothing, and return the JSON that it prints."""
+        return parsed(await self.output("--no-lock", "--json", *arguments))
+
+    async def version(self) -> tuple[int, int]:
+        """Return restic's version. Raises `Conflict` if it is missing or too old."""
+        found = re.match(rb"restic (\d+)\.(\d+)", await self.output("version"))
+        if found is None or (version := (int(found[1]), int(found[2]))) < OLDEST:
+            raise Conflict("restic is older than 0.14", hint="install a newer release of restic")
+        return version
+
+    @asynccontextmanager
+    async def running(
+        self, *arguments: str, cwd: Path | None = None, has_input: bool = False
+    ) -> AsyncIterator[asyncio.subprocess.Process]:
+        """Yield restic, and wait for its success after the block, which must read its output.
+
+        restic ends with a block that fails, and with this process.
+        """
+        with ExitStack() as files:
+            process = await self._start(files, arguments, cwd, PIPE if has_input else DEVNULL)
+            errors, failure = _Errors(), None
+            try:
+                async with asyncio.TaskGroup() as group:
+                    reading = group.create_task(errors.follow(process), name="restic's errors")
+                    try:
+                        yield process
+                        await process.wait()
+                    except (MeshswarmError, OSError) as error:  # the group would wrap the error
+                        failure = error
+                        reading.cancel()
+            finally:
+                self.last_words = errors.quote
+                await _stop(process)
+        if failure is not None:
+            raise failure
+        if process.returncode not in (0, None if errors.has_unread else INCOMPLETE):
+            raise errors.failure(shown(self.repository.url), process.returncode)
+
+    async def _start(
+        self, files: ExitStack, arguments: tuple[str, ...], cwd: Path | None, stdin: int
+    ) -> asyncio.subprocess.Process:
+        if (program := shutil.which("restic")) is None:
+            raise Conflict("the program restic is missing", hint="install the package restic there")
+        try:
+            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            return await asyncio.create_subprocess_exec(
+                *("setpriv", "--pdeathsig", "INT", "nice", program),
+                *(*self._options(files), *arguments),
+                stdin=stdin,
+                stdout=PIPE,
+                stderr=PIPE,
+                cwd=cwd or "/",
+                env=self._environment(),
+                limit=PIECE_BYTES,
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise Conflict(f"cannot start restic: {error}") from error
+
+    def _environment(self) -> dict[str, str]:
+        repository, folder = self.repository, self.folder
+        return {
+            **{name: text for name, text in os.environ.items() if _PASSED_ON.fullmatch(name)},
+            **login_in(repository.url, repository.variables),
+            "RESTIC_REPOSITORY": repository.url,
+            "RESTIC_PASSWORD": os.fsdecode(repository.password),
+            "RESTIC_KEY_HINT": repository.key_hint,
+            "RESTIC_CACHE_DIR": str(folder / "cache"),
+            "RESTIC_PROGRESS_FPS": "0.001",
+            "TMPDIR": str(folder),
+        }
+
+    def _options(self, files: ExitStack) -> Iterator[str]:
+        repository = self.repository
+        if repository.ca_certificate:
+            yield f"--cacert={files.enter_context(in_memory(repository.ca_certificate))}"
+        if kind_of(repository.url) != "sftp":
+            return
+        words = [_SSH]
+        if repository.ssh_key:
+            key = files.enter_context(in_memory(repository.ssh_key))
+            hosts = files.enter_context(in_memory(self.known_hosts))
+            files.callback(lambda: setattr(self, "known_hosts", hosts.read_bytes()))
+            words += [f"-F/dev/null -i{key} -oIdentitiesOnly=yes -oUserKnownHostsFile={hosts}"]
+            words += [f"-oStrictHostKeyChecking={'yes' if self.known_hosts else 'accept-new'}"]
+        yield f"--option=sftp.command={' '.join([*words, *ssh_target(repository.url)])} -s sftp"
+
+
+class _Errors:
+    """The last lines of restic's standard error."""
+
+    def __init__(self) -> None:
+        self._lines: deque[str] = deque(maxlen=100)
+        self._retried: dict[str, float] = {}
+        self._cause = ""
+        self.has_unread = False
+        """Whether restic could not read a file that still exists."""
+
+    async def follow(self, process: asyncio.subprocess.Process) -> None:
+        """Read to the end. Interrupt restic if one of its requests keeps failing."""
+        assert process.stderr is not None
+        rest = b""
+        while piece := await process.stderr.read(PIECE_BYTES):
+            *lines, rest = (rest[-PIECE_BYTES:] + piece).split(b"\n")
+            for line in filter(None, (plain_line(one.decode(errors="replace")) for one in lines)):
+                if self._is_hopeless(line):
+                    with suppress(ProcessLookupError):
+                        process.send_signal(signal.SIGINT)
+
+    def _is_hopeless(self, line: str) -> bool:
+        is_about_file = line.startswith(('{"message_type":"error"', "error:"))
+        self.has_unread |= is_about_file and not _VANISHED.search(line)
+        self._lines.append(line)
+        if (retry := _RETRY.match(line)) is None:
+            return False
+        since_s = self._retried.setdefault(retry[1], time.monotonic())
+        if "context canceled" not in retry[2]:
+            self._cause = retry[2]
+        return time.monotonic() - since_s > RETRY_S
+
+    @property
+    def quote(self) -> str:
+        """Return the line that says best what went wrong."""
+        lines = [_message(one) for one in self._lines if not _RETRY.match(one)]
+        lines = [one for one in lines if "context canceled" not in one]
+        marks = ("subprocess ssh:", "ignoring error", "error", "Fatal:")
+        best = (one for mark in marks for one in reversed(lines) if one.startswith(mark))
+        said = next(best, self._cause or (lines[0] if lines else ""))
+        return shown(said.removeprefix("Fatal: ").removeprefix("subprocess "))[:QUOTED]
+
+    def failure(self, url: str, code: int | None) -> MeshswarmError:
+        """Return the error for users."""
+        text, quote = "\n".join(self._lines), self.quote or f"it ended with code {code}"
+        if "wrong password or no key found" in text:
+            return Denied(f"the passphrase does not open {url}")
+        if locked := re.search(r'repository is already locked[^\n\\"]*', text):
+            return Conflict(
+                f"the {locked[0]}", hint="a lock expires 30 minutes after its holder's end"
+            )
+        if "unable to open config file" in text and _ABSENT.search(text):
+            return NotFound(f"there is no repository at {url}", details=[f"restic: {quote}"])
+        if _DAMAGE.search(text):
+            return Corrupt(
+                f"the data in {url} is damaged or cannot be read: {quote}",
+                hint="`restic check --read-data` says how to repair the repository",
+            )
+        return Conflict(f"restic failed on {url}: {quote}")
+
+
+def _message(line: str) -> str:
+    """Return the words in a line, which newer versions print as JSON."""
+    with suppress(ValueError, KeyError, TypeError):
+        said = json.loads(line)
+        if said["message_type"] == "error":
+            return f"error at {said['item']}: {said['error']}"
+        return str(said["message"]).partition("\n")[0]
+    return line
+
+
+async def _stop(process: asyncio.subprocess.Process) -> None:
+    for number in (signal.SIGINT, signal.SIGKILL):
+        if process.returncode is None:
+            with suppress(ProcessLookupError, TimeoutError):
+                process.send_signal(number)
+                async with asyncio.timeout(STOP_S):
+                    async for _ in pieces_of(process):
+                        pass
+                    await process.wait()
+
+
+async def pieces_of(process: asyncio.subprocess.Process) -> AsyncIterator[bytes]:
+    """Yield restic's standard output."""
+    assert process.stdout is not None
+    while piece := await process.stdout.read(PIECE_BYTES):
+        yield piece
+
+
+async def output_of(process: asyncio.subprocess.Process) -> bytes:
+    """Return restic's standard output, which may have `MAX_OUTPUT_BYTES`."""
+    output = bytearray()
+    async for piece in pieces_of(process):
+        output += piece
+        if len(output) > MAX_OUTPUT_BYTES:
+            raise Conflict(f"restic printed more than {MAX_OUTPUT_BYTES >> 20} MiB, the limit")
+    return bytes(output)
+
+
+def parsed(output: bytes) -> Any:
+    """Return the value of restic's JSON."""
+    try:
+        return json.loads(output)
+    except ValueError as error:
+        raise Conflict(f"restic's answer is not valid JSON: {output[:100]!r}") from error
+
+
+@contextmanager
+def in_memory(content: bytes) -> Iterator[Path]:
+    """Yield a path at which this user's programs can read the content."""
+    with open(memfd_create("restic"), "wb", buffering=0) as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write(content)
+        yield Path(f"/proc/{os.getpid()}/fd/{file.fileno()}")

@@ -1,0 +1,1 @@
+"""Carry out the commands about volumes that have a standby."""
