@@ -46,3 +46,14 @@ async def test_long_lines_come_whole(
         async with asyncio.timeout(PATIENCE_S):
             while not await is_there():  # noqa: ASYNC110 -- the engine tells nobody when a line is in its log
                 await asyncio.sleep(0.05)
+
+
+async def test_a_long_tail_is_not_collected_in_memory(ground: DockerGround) -> None:
+    async with ground.running() as runtime, asyncio.timeout(PATIENCE_S):
+        await started(runtime, ground.spec("seq 3000"))
+        await ended(runtime)
+        texts: list[str] = []
+        while texts != [str(number) for number in range(1_001, 3_001)]:
+            groups = [one async for one in runtime.logs(T1, follow=False, tail=2_000, since_ms=0)]
+            texts = [line.text for group in groups for line in group]
+        assert max(map(len, groups)) < 1_000

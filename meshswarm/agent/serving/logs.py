@@ -12,8 +12,10 @@ from meshswarm.mesh.requests import Chunk, Request
 
 METHOD = "task.logs"
 
-CHUNK_BYTES = 256 * 1024
-"""How many bytes of text a chunk has, unless a single line is longer."""
+CHUNK_BYTES = 32 * 1024
+CHUNK_LINES = 256
+"""The size of a chunk, unless a single line is longer. Each manager on the way, and the client,
+may hold a whole window of chunks for each task."""
 
 
 def serve_logs(endpoint: Endpoint, runtime_of: Callable[[TaskId], Runtime | None]) -> None:
@@ -46,7 +48,7 @@ def _runs(group: Iterable[LogLine]) -> Iterator[tuple[Stream, list[LogLine]]]:
         size = 0
         for line in lines:
             length = len(line.text.encode(errors="replace"))
-            if run and size + length > CHUNK_BYTES:
+            if run and (size + length > CHUNK_BYTES or len(run) == CHUNK_LINES):
                 yield stream, run
                 run, size = [], 0
             run.append(line)

@@ -19,6 +19,9 @@ MANY_FRAMES = 256
 FRAMES_SPARE = 64
 """How many more frames than lines are requested, since a long line takes several."""
 
+MAX_HELD = 1_000
+"""The longest tail that is collected in memory. For a longer one, the log is read twice."""
+
 Lines = tuple[LogLine, ...]
 
 
@@ -36,19 +39,35 @@ class Output:
     ) -> AsyncGenerator[Lines, None]:
         """Yield the last `tail` lines (None: all) since `since_ms`, and with `follow` new ones as
         they come."""
-        latest = Latest(since_ms if tail is None else wall_clock.now_ms())
-        if tail:
+        latest = Latest(wall_clock.now_ms())
+        if tail is None or tail > MAX_HELD:
+            latest = Latest(since_ms)
+            surplus = 0 if tail is None else await self._count(since_ms) - tail
+            async with aclosing(self._rest(latest, follow=False)) as groups:
+                async for lines in groups:
+                    if surplus < len(lines):
+                        yield lines[max(0, surplus) :]
+                    surplus -= len(lines)
+        elif tail:
             latest, last = await self._last(tail, since_ms, latest, follow=follow)
             yield last
-        if tail is None or follow:
-            async with aclosing(self._rest(latest, follow=follow)) as groups:
+        if follow:
+            async with aclosing(self._rest(latest, follow=True)) as groups:
                 async for lines in groups:
                     yield lines
-        if follow:  # the engine drops what a container writes just before its end
+            # The engine drops what a container writes just before its end.
             async with aclosing(self._rest(latest, follow=False)) as groups:
                 async for lines in groups:
                     yield lines
         yield tuple(latest.unfinished())
+
+    async def _count(self, since_ms: int) -> int:
+        """Return the number of lines since `since_ms`."""
+        count = 0
+        async with aclosing(self.lines(follow=False, tail=None, since_ms=since_ms)) as groups:
+            async for lines in groups:
+                count += len(lines)
+        return count
 
     async def _rest(self, latest: Latest, *, follow: bool) -> AsyncGenerator[Lines, None]:
         """Yield the lines that `latest` has not seen."""
