@@ -165,6 +165,10 @@ class TaskLines:
     """The time at which each line was written, if the runtime records it."""
     lines: tuple[str, ...]
 
+    def timed(self) -> list[tuple[int | None, str]]:
+        """Return the time and the text of each line."""
+        return list(zip(self.times or (self.at_ms,) * len(self.lines), self.lines, strict=True))
+
 
 @frozen(kw_only=True)
 class TaskStats:

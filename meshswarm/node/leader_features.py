@@ -12,6 +12,7 @@ from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.images.leader import serve_image_directory
+from meshswarm.features.last_words.leader import LastWordsKeeper
 from meshswarm.features.pools.leader.keeper import PoolKeeper
 from meshswarm.features.volume_backups.leader import BackupRunner
 from meshswarm.features.volume_transfers.leader import TransferReminders
@@ -40,6 +41,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     sources = sources_of(manager, endpoint, agent.reach)
     return {
         "certificates": CertificateKeeper(manager, endpoint).run,
+        "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,
         "repository": BackupKeeper(Session(manager, agent.reach, agent.data_dir / FOLDER)).run,
         "transfers": TransferReminders(manager.driver, agent.reach).run,

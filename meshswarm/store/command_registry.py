@@ -52,6 +52,7 @@ from meshswarm.store.topics import docker_swarm as docker_swarm_commands
 from meshswarm.store.topics import entry as entry_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
+from meshswarm.store.topics import last_words as word_commands
 from meshswarm.store.topics import locks as lock_commands
 from meshswarm.store.topics import members as member_commands
 from meshswarm.store.topics import networks as network_commands
@@ -316,6 +317,9 @@ REGISTRY: Mapping[type, Row] = {
     commands.ExplainTask: Row(placements.explain_task, "task {task_id} waits{message}"),
     commands.SetDesired: Row(placements.set_desired, say.set_desired, set_many_desired),
     commands.LoseTask: Row(placements.lose_task, "lose task {task_id}{message}"),
+    word_commands.KeepLastWords: Row(
+        agents.keep_last_words, "keep the last lines of task {task_id}"
+    ),
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
     commands.SetRollout: Row(rollouts.set_rollout, say.set_rollout),
     commands.RevertService: Row(rollouts.revert_service, "roll back service {service_id}{message}"),

@@ -24,6 +24,7 @@ from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
+from meshswarm.model.last_words import LastWords
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
@@ -81,6 +82,7 @@ class Delta:
     notifications: tuple[Notification, ...] = ()
     scalings: tuple[Scaling, ...] = ()
     node_pools: tuple[NodePool, ...] = ()
+    last_words: tuple[LastWords, ...] = ()
     owners: tuple[Owner, ...] = ()
     stack_revisions: tuple[StackRevision, ...] = ()
     volume_sets: tuple[VolumeSet, ...] = ()

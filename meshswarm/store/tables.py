@@ -19,6 +19,7 @@ from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
+from meshswarm.model.last_words import LastWords
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
@@ -75,6 +76,7 @@ class Table(Enum):
     BACKUP_PLANS = "backup_plans"
     BACKUPS = "backups"
     RESTORES = "restores"
+    LAST_WORDS = "last_words"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -106,6 +108,7 @@ PlainRow = (
     | BackupPlan
     | Backup
     | Restore
+    | LastWords
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -162,5 +165,6 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.BACKUP_PLANS: PlainTable(BackupPlan, lambda _: PLAN),
     Table.BACKUPS: PlainTable(Backup, attrgetter("id")),
     Table.RESTORES: PlainTable(Restore, attrgetter("id")),
+    Table.LAST_WORDS: PlainTable(LastWords, attrgetter("task.id")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

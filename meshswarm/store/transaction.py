@@ -29,6 +29,7 @@ from meshswarm.store.indexes import (
     without_all,
     without_one,
 )
+from meshswarm.store.lookups.last_words import words_of
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.pins import Pinning, repinned
@@ -151,6 +152,8 @@ class Transaction:
             self.drop_run(service.id)
             self.drop_row(Table.POSTED_SERVICES, service.id)
             self.drop_row(Table.SCALINGS, service.id)
+            for words in words_of(self.view, service.id):
+                self.drop_row(Table.LAST_WORDS, words.task.id)
             self.prune_revisions(service.id, keep=0)
 
     def put_revision(self, revision: Revision) -> None:

@@ -62,6 +62,9 @@ WITH_HOST_PATHS = (0, 4)
 WITH_PREFETCH = (0, 4)
 """The first release whose nodes get an image before they have a task with it."""
 
+WITH_LAST_WORDS = (0, 4)
+"""The first release that keeps the last lines of failed tasks."""
+
 WITH_FOLDERS = (0, 4)
 """The first release that mounts large files of a project, and parts of its folders."""
 

@@ -24,6 +24,7 @@ from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
+from meshswarm.model.last_words import LastWords
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
@@ -116,6 +117,7 @@ class View:
     notifications: Map[str, Notification] = Map()
     scalings: Map[ServiceId, Scaling] = Map()
     node_pools: Map[str, NodePool] = Map()
+    last_words: Map[TaskId, LastWords] = Map()
     owners: Map[str, Owner] = Map()
     """By `KIND/NAME`."""
     backup_plans: Map[str, BackupPlan] = Map()

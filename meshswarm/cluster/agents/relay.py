@@ -137,19 +137,25 @@ class Relay:
         return self._managers(server) if server else None
 
     def _way(self, node_id: NodeId, request: Request) -> tuple[Link, str]:
+        is_forwarded = request.peer.role is PeerRole.MANAGER
+        return self.way_to(node_id, request.method, is_forwarded=is_forwarded)
+
+    def way_to(
+        self, node_id: NodeId, method: str, *, is_forwarded: bool = False
+    ) -> tuple[Link, str]:
         """Return the next link and method on the way to a node. At most one other manager is in
         between."""
         link = self._sessions.link_to(node_id)
         if link is not None:
-            return link, f"{AGENT}{request.method}"
+            return link, f"{AGENT}{method}"
         peer = self._server_of(node_id)
         node = self._driver.feed.view.nodes.get(node_id)
-        if peer is None or request.peer.role is PeerRole.MANAGER:
+        if peer is None or is_forwarded:
             raise Unavailable(
                 f"no manager has a session with node {node.name if node else node_id}",
                 hint="meshswarm node ls",
             )
-        return self._endpoint.link(peer), request.method
+        return self._endpoint.link(peer), method
 
 
 def _task(view: View, request: Request) -> Task:

@@ -7,6 +7,7 @@ from meshswarm.model import volume_set as sets
 from meshswarm.model.alert import LATER_KINDS, AlertKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
+from meshswarm.model.last_words import KeptLine, LastWords
 from meshswarm.model.node import Node, NodeDescription
 from meshswarm.model.rollout import Rollout, UpdatePolicy
 from meshswarm.model.service import ServiceSpec
@@ -26,6 +27,7 @@ from meshswarm.store.news.news import News
 from meshswarm.store.topics.backups import BackupCommand
 from meshswarm.store.topics.entry import PutAddressMove
 from meshswarm.store.topics.images import NameImage
+from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
@@ -48,6 +50,9 @@ NEWS |= News(
     }
 )
 NEWS |= News(classes=frozenset({BindPaths}))
+NEWS |= News(
+    classes=frozenset({KeepLastWords, KeptLine, LastWords}), tables=frozenset({Table.LAST_WORDS})
+)
 NEWS |= News(
     classes=frozenset({AddressFacts, AddressMove, PutAddressMove}),
     attributes={

@@ -8,6 +8,7 @@ from meshswarm.store.topics.docker_objects import DockerCommand
 from meshswarm.store.topics.docker_swarm import DockerSwarmCommand
 from meshswarm.store.topics.entry import EntryCommand
 from meshswarm.store.topics.images import ImageCommand
+from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.locks import LockCluster, UnlockCluster
 from meshswarm.store.topics.members import (
     BeginAnew,
@@ -70,6 +71,7 @@ TopicCommand = (
     | StepReplicas
     | BindPaths
     | RecordOwners
+    | KeepLastWords
     | StackRevisionCommand
     | VolumeSetCommand
     | BackupCommand
