@@ -1,21 +1,25 @@
 """Logs of many tasks: whose, since and until when, in which order, and how they look."""
 
 import asyncio
+import json
 from collections.abc import AsyncGenerator
 from typing import Any
 
 import pytest
 
+from meshswarm.actions import node_answer
+from meshswarm.actions.logs.choice import _label, chosen_tasks, labels
+from meshswarm.actions.logs.order import Line, Settling
 from meshswarm.answers import TaskLines
-from meshswarm.cli.logs.stream import Line, Settling, _label, chosen_tasks, labels
 from meshswarm.cli.main import main
-from meshswarm.cli.tasks import node_answer
-from meshswarm.errors import NotFound
+from meshswarm.errors import NotFound, Unavailable
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.last_words import KeptLine
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task, TaskState
-from meshswarm.store.commands import SetNodeState
+from meshswarm.store.commands import ForgetTask, SetNodeState
+from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.view import View
 from tests.support.builders import service, task
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, then, with_stack, with_task
@@ -229,7 +233,7 @@ def test_a_followed_line_waits_a_moment_for_older_ones() -> None:
 
 
 def test_what_waits_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshswarm.cli.logs.stream.LINES_MAX", 2)
+    monkeypatch.setattr("meshswarm.actions.logs.order.LINES_MAX", 2)
     (task,) = chosen_tasks(shop(), ["shop_api"])
     lines = Settling(hold_s=float("inf"))
     for at_ms in (3, 1, 2):
@@ -250,3 +254,64 @@ def test_followed_logs_end_with_what_still_waited(client: FakeClient, capsys: Ca
     client.on_change = change
     assert main(["service", "logs", "shop_web", "-f"], client.connect) == 130
     assert [f"{n} {word}" for word in ("first", "second") for n in range(3)] == texts(capsys)
+
+
+# --- searching, gaps and long logs ----------------------------------------------------------------
+
+
+@pytest.mark.parametrize("command", ["logs shop", "stack logs shop", "service logs shop_web"])
+def test_grep_prints_matching_lines(client: FakeClient, capsys: Capture, command: str) -> None:
+    assert main([*command.split(), "--grep", "(?i)[12] SEC"], client.connect) == 0
+    assert texts(capsys) == ["1 second", "2 second"]
+    assert main([*command.split(), "--grep", "("], client.connect) == 2
+    assert "not a valid regular expression" in capsys.readouterr().err
+
+
+def test_removed_and_broken_logs_are_named(client: FakeClient, capsys: Capture) -> None:
+    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines, None]:
+        if not client.view.tasks[task_id].is_live:
+            raise NotFound("this node does not have the task")
+        yield client.written[task_id][0]
+        raise Unavailable("the stream broke")
+
+    client.task_logs = task_logs
+    assert main(["logs", "shop_web.1"], client.connect) == 0
+    assert capsys.readouterr().err.splitlines() == [
+        "warning: no log of shop_web.1@n1: its log was removed from its node",
+        "warning: the log of shop_web.1@n2 breaks off: the stream broke",
+    ]
+    assert main(["logs", "shop_web.1", "--since", "1m"], client.connect) == 0
+    assert "removed" not in capsys.readouterr().err
+
+
+def test_last_words_stand_in_for_a_forgotten_task(client: FakeClient, capsys: Capture) -> None:
+    old = chosen_tasks(client.view, ["shop_web"])[0]
+    lines = (KeptLine(text="dying", at_ms=AT + 5), KeptLine(text="dead", at_ms=AT + 6))
+    client.view = then(client.view, KeepLastWords(task_id=old.id, lines=lines))
+    assert main(["logs", old.id], client.connect) == 0
+    assert texts(capsys) == ["0 first", "0 second"]
+    client.view = then(client.view, ForgetTask(task_id=old.id))
+    assert main(["logs", "shop_web.1"], client.connect) == 0
+    assert texts(capsys) == ["1 first", "dying", "dead", "1 second"]
+    assert main(["logs", old.id, "--tail", "1", "-o", "json"], client.connect) == 0
+    out, err = capsys.readouterr()
+    assert json.loads(out).items() >= {"line": "dead", "kept": True}.items()
+    assert "only the last lines of shop_web.1@n1 are kept" in err
+
+
+@pytest.mark.parametrize(("limit", "size"), [("LINES_MAX", 5), ("CHARACTERS_MAX", 15)])
+def test_a_log_larger_than_the_memory_is_sorted_while_it_is_read(
+    client: FakeClient, capsys: Capture, monkeypatch: pytest.MonkeyPatch, limit: str, size: int
+) -> None:
+    monkeypatch.setattr(f"meshswarm.actions.logs.order.{limit}", size)
+    printed: list[str] = []
+
+    async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines, None]:
+        for at_ms in range(list(client.written).index(task_id), 200, 4):
+            printed.extend(texts(capsys))
+            assert at_ms - len(printed) < 10
+            yield TaskLines(stream="stdout", at_ms=at_ms, lines=(f"{at_ms:03}",))
+
+    client.task_logs = task_logs
+    assert main(["logs", "shop"], client.connect) == 0
+    assert printed + texts(capsys) == [f"{at_ms:03}" for at_ms in range(200)]

@@ -356,12 +356,13 @@ SECTIONS = (
     Section(
         "Log lines",
         "`logs`, `service logs`, `stack logs`, `job logs`, one object a line",
-        keys_of(log_stream._Reader._print),
+        keys_of(log_stream._Printer._print),
         {
             "task": "Id of the task",
             "stream": "`stdout` or `stderr`",
             "at": "When the line was written",
             "line": "The line",
+            "kept": "Whether the line comes from the last words that the managers keep",
         },
     ),
     Section(

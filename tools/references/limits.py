@@ -30,7 +30,7 @@ from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
 from meshswarm.features.pools.leader import provider
 from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
 from meshswarm.formats import file_templates
-from meshswarm.model import addresses, alert, autoscale, node, registry, task_load
+from meshswarm.model import addresses, alert, autoscale, last_words, node, registry, task_load
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
@@ -116,6 +116,16 @@ LIMITS = {
             "Tasks, ended ones included",
             _number(placements.MAX_TASKS),
             "New tasks wait until old ones are forgotten",
+        ),
+        Limit(
+            "Failed tasks whose last lines are kept",
+            f"{last_words.MAX_OF_CLUSTER}; {last_words.MAX_OF_SERVICE} of one service",
+            "The oldest is dropped",
+        ),
+        Limit(
+            "Kept lines of a failed task",
+            f"{last_words.MAX_LINES}, within {_size(last_words.MAX_BYTES)}",
+            "The oldest is dropped",
         ),
         Limit("Jobs", _number(jobs.MAX_JOBS), REFUSED),
         Limit("Active runs of a job", _number(jobs.MAX_RUNS), "The fire is skipped"),

@@ -47,9 +47,8 @@ async def last_lines(
             logs = client.task_logs(task_id, follow=False, tail=TAIL, since_ms=None)
             async with aclosing(logs) as chunks:
                 async for chunk in chunks:
-                    times = chunk.times or (chunk.at_ms,) * len(chunk.lines)
                     later_ms = STDERR_LATER_MS if chunk.stream == "stderr" else 0
-                    for at_ms, text in zip(times, chunk.lines, strict=True):
+                    for at_ms, text in chunk.timed():
                         found.append(((at_ms or 0) + later_ms, quotable(text)))
     except NotFound:
         pass  # somebody removed the container, and its log with it

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from itertools import islice
 
+from meshswarm.actions.logs.gaps import REMOVED, gap_text, kept_lines, why_unreadable
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
@@ -19,6 +20,7 @@ from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.last_words import forgotten_tasks
 from meshswarm.store.view import View
 
 MAX_TASKS = 12
@@ -138,6 +140,8 @@ class Logs:
         """Read a task's output to its end. After a break, go on behind the last line."""
         client, since_ms, reported = self._backend.client_of(LOCAL_ADMIN), None, ""
         while True:
+            if task.status.state.is_terminal and (why := why_unreadable(self._backend.view, task)):
+                break
             began_s, count = time.monotonic(), 0
             try:
                 lines = client.task_logs(task.id, follow=True, tail=TAIL, since_ms=since_ms)
@@ -153,12 +157,24 @@ class Logs:
                         return
                 problem = "it writes too fast for this page, so lines are left out"
             except NotFound:
-                return  # the containers of tasks that ended long ago are removed
+                why = REMOVED
+                break
             except MeshswarmError as error:
                 problem = f"its output cannot be read: {error.message}"
             if problem != reported:
                 feed.add(since_ms or now_ms(), replica, reported := problem)
             await asyncio.sleep(RETRY_S)
+        if since_ms is None:
+            _fill_gap(feed, self._backend.view, task, why)
+
+
+def _fill_gap(feed: _Feed, view: View, task: Task, why: str) -> None:
+    """Add the task's last words, and a note that its log is missing."""
+    replica = replica_name(view, task)
+    for chunk in kept_lines(view, task):
+        _add(feed, replica, chunk)
+    name = f"its task on {node_name(view, task.node_id)}"
+    feed.add(task.status.since_ms, replica, gap_text(view, task, name, why))
 
 
 def _add(feed: _Feed, replica: str, chunk: TaskLines) -> int:
@@ -177,14 +193,15 @@ def replica_name(view: View, task: Task) -> str:
 
 
 def chosen_tasks(view: View, service: str, replica: str) -> list[Task]:
-    """Return the tasks whose output is shown. Those that are lost with their hosts have none."""
+    """Return the tasks whose output is shown."""
     service_id = view.service_ids.get(service)
     ids = view.tasks_by_service.get(service_id, ()) if service_id else ()
+    forgotten = forgotten_tasks(view, service_id) if service_id else []
     tasks = (
         task
-        for task in map(view.tasks.__getitem__, ids)
+        for task in (*map(view.tasks.__getitem__, ids), *forgotten)
         if may_have_written(task)
-        and task.status.state not in (TaskState.STARTING, TaskState.LOST)
+        and task.status.state is not TaskState.STARTING
         and replica in ("", replica_name(view, task))
     )
     return heapq.nlargest(MAX_TASKS, tasks, lambda one: (one.is_live, one.created_at_ms, one.id))

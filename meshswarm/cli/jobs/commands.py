@@ -9,6 +9,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs.options import (
     LogFollow,
+    LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
@@ -137,6 +138,7 @@ def logs(
     timestamps: LogTimestamps = False,
     stale: Stale = False,
     output: Output = None,
+    grep: LogGrep = None,
 ) -> None:
     """Print the output of a run of a job.
 
@@ -151,7 +153,7 @@ def logs(
             say(chosen.message)
         return
     target = view.services[chosen.service_id].spec.name
-    request = request_of([target], follow, tail, since, until, timestamps)
+    request = request_of([target], follow, tail, since, until, timestamps, grep)
     ask(options, lambda client: print_logs(client, options, request))
 
 

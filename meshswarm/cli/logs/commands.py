@@ -4,9 +4,11 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.logs.choice import services_of
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import (
     LogFollow,
+    LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
@@ -17,7 +19,7 @@ from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.client import Client
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import Table
 
 
 def logs(
@@ -37,6 +39,7 @@ def logs(
     until: LogUntil = None,
     timestamps: LogTimestamps = False,
     output: Output = None,
+    grep: LogGrep = None,
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
@@ -46,18 +49,9 @@ def logs(
 
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-        names = [name for target in targets for name in _services_of(view, target)]
-        await print_logs(client, options, request_of(names, follow, tail, since, until, timestamps))
+        names = [name for target in targets for name in services_of(view, target)]
+        await print_logs(
+            client, options, request_of(names, follow, tail, since, until, timestamps, grep)
+        )
 
     ask(options, run)
-
-
-def _services_of(view: View, target: str) -> list[str]:
-    """Return the services of a stack, or the last run of a job. Other targets stay as they are."""
-    if view.service_named(target) is not None:
-        return [target]
-    if target in view.stacks:
-        return [service.spec.name for service in view.services_of(target)]
-    job = view.job_named(target)
-    runs = () if job is None else view.runs_of(job.id)
-    return [view.services[runs[-1].service_id].spec.name] if runs else [target]

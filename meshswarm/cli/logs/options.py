@@ -1,11 +1,12 @@
 """The options of commands that print logs."""
 
+import re
 from collections.abc import Sequence
 from typing import Annotated
 
 import typer
 
-from meshswarm.cli.logs.stream import LogRequest
+from meshswarm.actions.logs.read import LogRequest
 from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.pacing.wall_clock import now_ms
 
@@ -34,6 +35,15 @@ LogSince = Annotated[
 LogUntil = Annotated[
     str | None, typer.Option("--until", metavar="TIME", help="Print only lines before this time.")
 ]
+LogGrep = Annotated[
+    str | None,
+    typer.Option(
+        "--grep",
+        metavar="PATTERN",
+        help="Print only lines that match this regular expression. Begin it with (?i) to ignore "
+        "case. With --tail, only the last lines are searched.",
+    ),
+]
 LogTimestamps = Annotated[
     bool,
     typer.Option(
@@ -49,6 +59,7 @@ def request_of(
     since: str | None,
     until: str | None,
     timestamps: bool,
+    grep: str | None = None,
 ) -> LogRequest:
     """Return the request that these options describe.
 
@@ -56,6 +67,11 @@ def request_of(
     """
     if follow and until is not None:
         raise typer.BadParameter("does not go with --follow", param_hint="--until")
+    try:
+        pattern = None if grep is None else re.compile(grep)
+    except (re.error, OverflowError, RecursionError) as error:
+        message = f"is not a valid regular expression: {error}"
+        raise typer.BadParameter(message, param_hint="--grep") from error
     return LogRequest(
         targets=targets,
         follow=follow,
@@ -63,4 +79,5 @@ def request_of(
         since_ms=instant_of(since, now_ms(), "--since"),
         until_ms=instant_of(until, now_ms(), "--until"),
         timestamps=timestamps,
+        grep=pattern,
     )

@@ -12,6 +12,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.events import commands as events
 from meshswarm.cli.logs.options import (
     LogFollow,
+    LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
@@ -107,6 +108,7 @@ def logs(
     timestamps: LogTimestamps = False,
     stale: Stale = False,
     output: Output = None,
+    grep: LogGrep = None,
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
@@ -115,7 +117,7 @@ def logs(
     Example: `meshswarm service logs shop_web -f --tail 20 --since 10m`
     """
     options = options_of(ctx, output, stale=stale)
-    request = request_of(targets, follow, tail, since, until, timestamps)
+    request = request_of(targets, follow, tail, since, until, timestamps, grep)
     ask(options, lambda client: print_logs(client, options, request))
 
 

@@ -8,6 +8,7 @@ from meshswarm.actions.services import verbs
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import (
     LogFollow,
+    LogGrep,
     LogSince,
     LogTail,
     LogTimestamps,
@@ -92,6 +93,7 @@ def logs(
     until: LogUntil = None,
     timestamps: LogTimestamps = False,
     output: Output = None,
+    grep: LogGrep = None,
 ) -> None:
     """Print the output of a stack's tasks, in the order of time.
 
@@ -104,7 +106,7 @@ def logs(
         if stack not in view.stacks:
             raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
         names = [service.spec.name for service in view.services_of(stack)]
-        request = request_of(names, follow, tail, since, until, timestamps)
+        request = request_of(names, follow, tail, since, until, timestamps, grep)
         await print_logs(client, options, request)
 
     ask(options, run)

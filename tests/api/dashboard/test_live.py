@@ -14,6 +14,8 @@ from meshswarm.api.dashboard import drawing, live, logs
 from meshswarm.api.dashboard.drawing import Kind, Subject, drawing_of
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
+from meshswarm.model.last_words import KeptLine, LastWords
+from meshswarm.model.task import TaskState, TaskStatus
 from tests.support.clusters_shown import LED, calm, troubled, with_jobs
 from tests.support.http_api import on_socket
 from tests.support.managers import until
@@ -172,3 +174,15 @@ async def test_a_task_that_floods_its_log_is_followed_with_gaps(tmp_path):
         stage.written = ["line"] * 5_000
         async with aclosing(stage.dashboard.logs.events("shop_db", "")) as events:
             assert logs.KEPT_LINES == len(await next_with(events, "lines are left out"))
+
+
+async def test_the_last_words_of_a_forgotten_task_are_shown_with_a_note(tmp_path):
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(calm())
+        task = stage.view.tasks_of(stage.view.service_ids["shop_db"])[0]
+        gone = evolve(task, id="gone", status=TaskStatus(state=TaskState.FAILED))
+        row = LastWords(task=gone, lines=(KeptLine(text="boom", at_ms=5, is_stderr=True),))
+        stage.view = evolve(stage.view, last_words=stage.view.last_words.set("gone", row))
+        async with aclosing(stage.dashboard.logs.events("shop_db", "")) as events:
+            assert [5, "1", "boom", "stderr"] in await next_with(events, "only the last lines")

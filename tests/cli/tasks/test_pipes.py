@@ -10,10 +10,10 @@ from typing import cast
 
 import pytest
 
+from meshswarm.actions import node_answer
 from meshswarm.agent.runtimes.fake_pipe import FakePipe
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.main import main
-from meshswarm.cli.tasks import node_answer
 from meshswarm.cli.tasks.copy import Place, landing, parse
 from meshswarm.cli.tasks.task_selector import label, running_task
 from meshswarm.errors import Conflict, NotFound

@@ -1,0 +1,1 @@
+"""Read the output of tasks, for all front ends: choose tasks, merge lines, and name gaps."""

@@ -1,0 +1,112 @@
+"""Choose the tasks that names mean, and give each a label."""
+
+from collections.abc import Collection, Sequence
+
+from meshswarm.errors import NotFound
+from meshswarm.ids import TaskId
+from meshswarm.model.service import Service
+from meshswarm.model.task import Task
+from meshswarm.reports.tasks import may_have_written
+from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.last_words import forgotten_tasks
+from meshswarm.store.lookups.names import by_prefix
+from meshswarm.store.view import View
+
+ID_LENGTH = 5
+"""The number of characters of a task's id before its lines."""
+
+
+def services_of(view: View, target: str) -> list[str]:
+    """Return the services of a stack, or the last run of a job. Other targets stay as they are."""
+    if view.service_named(target) is not None:
+        return [target]
+    if target in view.stacks:
+        return [service.spec.name for service in view.services_of(target)]
+    job = view.job_named(target)
+    runs = () if job is None else view.runs_of(job.id)
+    return [view.services[runs[-1].service_id].spec.name] if runs else [target]
+
+
+def chosen_tasks(view: View, targets: Sequence[str]) -> list[Task]:
+    """Return the tasks that these names mean, oldest first.
+
+    A service or slot means all its tasks that ever ran.
+    """
+    found: dict[TaskId, Task] = {}
+    for target in targets:
+        found |= {task.id: task for task in _meant(view, target)}
+    return sorted(found.values(), key=lambda task: task.created_at_ms)
+
+
+def _meant(view: View, target: str) -> list[Task]:
+    name, _, slot = target.rpartition(".")
+    service = view.service_named(target) or view.service_named(name)
+    if service is None:
+        try:
+            service = view.find_service(target)
+        except NotFound as no_service:
+            try:
+                return [_find_task(view, target.rpartition(".")[2])]
+            except NotFound:
+                message = f"there is no service or task {target!r}"
+                raise NotFound(message, hint=no_service.hint) from None
+    is_slot = service.spec.name == name
+    tasks = _tasks_of_slot(view, service, slot) if is_slot else _tasks_of(view, service)
+    return [task for task in tasks if may_have_written(task)]
+
+
+def _find_task(view: View, prefix: str) -> Task:
+    try:
+        return view.find_task(prefix)
+    except NotFound:
+        hint = "meshswarm service ps SERVICE"
+        return view.last_words[by_prefix(prefix, view.last_words, "task", hint)].task
+
+
+def _tasks_of(view: View, service: Service) -> list[Task]:
+    return [*forgotten_tasks(view, service.id), *view.tasks_of(service.id)]
+
+
+def _tasks_of_slot(view: View, service: Service, slot: str) -> list[Task]:
+    return [
+        task
+        for task in _tasks_of(view, service)
+        if slot in (str(task.slot), node_name(view, task.node_id), task.id)
+    ]
+
+
+def check_slots(view: View, targets: Sequence[str]) -> None:
+    """Raise `NotFound` for a slot that does not exist. With `--follow` slots may come and go."""
+    for target in targets:
+        name, _, slot = target.rpartition(".")
+        service = view.service_named(name)
+        if view.service_named(target) is not None or service is None:
+            continue
+        if not _tasks_of_slot(view, service, slot):
+            hint = f"meshswarm service ps {name}"
+            raise NotFound(f"service {name} has no task {slot}", hint=hint)
+
+
+def labels(view: View, fresh: Sequence[Task], taken: Collection[str]) -> dict[TaskId, str]:
+    """Return the label that begins each line of these tasks. `fresh` has the newest task last.
+
+    A label names the task's slot and node. If a newer task in `fresh` has the same label, or if the
+    label is `taken`, it also has the beginning of the task's id.
+    """
+    found: dict[TaskId, str] = {}
+    used = set(taken)
+    for task in reversed(fresh):
+        label = _label(task, node_name(view, task.node_id))
+        found[task.id] = _with_id(label, task.id) if label in used else label
+        used.add(label)
+    return found
+
+
+def _with_id(label: str, task_id: TaskId) -> str:
+    name, at, node = label.rpartition("@")
+    return f"{name}.{task_id[:ID_LENGTH]}{at}{node}"
+
+
+def _label(task: Task, node: str | None) -> str:
+    slot = task.slot or node or task.id[:5]
+    return f"{task.service_name}.{slot}@{node or '-'}"

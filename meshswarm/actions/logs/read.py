@@ -1,0 +1,193 @@
+"""Read the logs of many tasks as one stream, in the order of time.
+
+Followed lines wait for a moment, so that older lines of other nodes can come first.
+"""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
+
+from attrs import frozen
+
+from meshswarm.actions.events import Tell, warning
+from meshswarm.actions.logs.choice import check_slots, chosen_tasks, labels
+from meshswarm.actions.logs.gaps import REMOVED, gap_text, kept_lines, why_unreadable
+from meshswarm.actions.logs.order import HOLD_S, Abreast, Line, Settling
+from meshswarm.actions.node_answer import watching_node
+from meshswarm.answers import TaskLines
+from meshswarm.client import Client
+from meshswarm.errors import MeshswarmError, NotFound, first_of
+from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.node import NodeState
+from meshswarm.model.task import Task, TaskState
+from meshswarm.reports.wording import node_name
+from meshswarm.store.view import Table, View
+
+TASKS_MAX = 48
+"""The number of tasks that are read at the same time; the newest are chosen.
+
+It is below the number of streams that a node sends to one peer.
+"""
+
+FLUSH_S = 0.1
+"""The interval at which lines that have waited long enough are delivered."""
+
+TABLES = (Table.SERVICES, Table.TASKS, Table.NODES, Table.LAST_WORDS)
+
+Deliver = Callable[[Sequence[Line]], Awaitable[None]]
+"""Takes the next lines. Reading pauses until it returns."""
+
+
+@frozen(kw_only=True)
+class LogRequest:
+    """The lines to print, and their format."""
+
+    targets: Sequence[str]
+    """The names of services, slots or tasks."""
+    follow: bool = False
+    tail: int | None = None
+    since_ms: int | None = None
+    until_ms: int | None = None
+    timestamps: bool = False
+    grep: re.Pattern[str] | None = None
+    """Only lines with a match are wanted. The search runs here, so a slow one harms no node."""
+
+    def wants(self, at_ms: int | None, text: str) -> bool:
+        """Return whether a line passes all filters."""
+        if at_ms is not None and self.until_ms is not None and at_ms > self.until_ms:
+            return False
+        if at_ms is not None and self.since_ms is not None and at_ms < self.since_ms:
+            return False
+        return self.grep is None or self.grep.search(text) is not None
+
+
+async def read_logs(client: Client, request: LogRequest, deliver: Deliver, tell: Tell) -> None:
+    """Deliver the lines, and warn of each task whose lines are missing.
+
+    With `follow`, go on until cancelled, and include new tasks.
+
+    :raises NotFound: if a target does not exist.
+    """
+    view = await client.read(*TABLES)
+    if not request.follow:
+        check_slots(view, request.targets)
+    reader = _Reader(client, request, deliver, tell)
+    try:
+        async with asyncio.TaskGroup() as group:
+            reader.start(group, view)
+            if request.follow:
+                group.create_task(reader.flush(), name="deliver logs")
+                async with aclosing(client.watch(*TABLES)) as newer:
+                    async for view in newer:
+                        reader.start(group, view)
+    except ExceptionGroup as errors:
+        raise first_of(errors) from errors
+    await reader.pass_on(is_last=True)
+
+
+class _Reader:
+    """Reads a stream for each task, and delivers the lines in the order of time."""
+
+    def __init__(self, client: Client, request: LogRequest, deliver: Deliver, tell: Tell) -> None:
+        self._client, self._request, self._deliver, self._tell = client, request, deliver, tell
+        self._view = View()
+        self._labels: dict[TaskId, str] = {}
+        self._readers = Abreast()
+        self._lines = Settling(HOLD_S if request.follow else float("inf"))
+        self._delivering = asyncio.Lock()
+        self._now_s = asyncio.get_running_loop().time
+
+    def start(self, group: asyncio.TaskGroup, view: View) -> None:
+        """Start to read the chosen tasks that are not read yet."""
+        self._view = view
+        fresh = [t for t in chosen_tasks(view, self._request.targets) if t.id not in self._labels]
+        self._labels |= labels(view, fresh, self._labels.values())
+        readable: list[Task] = []
+        for task in fresh:
+            if why := why_unreadable(view, task):
+                self._fill_gap(task, why)
+            else:
+                readable.append(task)
+        room = TASKS_MAX - len(self._readers)
+        if len(readable) > room:
+            some = f"the newest {room} of {len(readable)} tasks"
+            self._tell(warning(f"printing only {some}; name a task to see its output"))
+        for task in readable[-room:] if room else []:
+            self._readers.join(task.id)
+            group.create_task(self._read(task), name=f"logs of {task.id}")
+
+    async def _read(self, task: Task) -> None:
+        client, request, name = self._client, self._request, self._labels[task.id]
+        lines = client.task_logs(
+            task.id, follow=request.follow, tail=request.tail, since_ms=request.since_ms
+        )
+        chunk = None
+        try:
+            async with aclosing(lines) as chunks:
+                async with watching_node(client, task, name, self._tell, is_quiet=request.follow):
+                    chunk = await anext(chunks, None)
+                while chunk is not None:
+                    at_ms = self._take(task, chunk)
+                    await self.pass_on()
+                    if not request.follow:
+                        await self._readers.reached(task.id, at_ms)
+                    chunk = await anext(chunks, None)
+        except MeshswarmError as error:  # one dead node must not hide the output of the others
+            if chunk is None:
+                self._fill_gap(task, self._why(task, error))
+            else:
+                self._tell(warning(f"the log of {name} breaks off: {self._why(task, error)}"))
+        finally:
+            self._readers.leave(task.id)
+
+    def _why(self, task: Task, error: MeshswarmError) -> str:
+        if isinstance(error, NotFound) and not task.is_live:
+            return REMOVED
+        node = self._view.nodes.get(task.node_id or NodeId(""))
+        if node is not None and node.state is NodeState.SUSPECT and node.message:
+            return f"its node does not answer: {node.message}"
+        return error.message
+
+    def _fill_gap(self, task: Task, why: str) -> None:
+        """Warn that the task's log is missing, and add its last words."""
+        request, status = self._request, task.status
+        has_ended = TaskState.COMPLETE <= status.state < TaskState.LOST
+        if has_ended and (request.tail == 0 or status.since_ms < (request.since_ms or 0)):
+            return  # none of its lines are wanted
+        self._tell(warning(gap_text(self._view, task, self._labels[task.id], why)))
+        for chunk in kept_lines(self._view, task, request.tail):
+            self._take(task, chunk, is_kept=True)
+
+    def _take(self, task: Task, chunk: TaskLines, *, is_kept: bool = False) -> int:
+        """Add the wanted lines of a chunk, and return the time of its end."""
+        node, label = node_name(self._view, task.node_id), self._labels[task.id]
+        now_s, at_ms = self._now_s(), None
+        for at_ms, text in chunk.timed():
+            if self._request.wants(at_ms, text):
+                line = Line(
+                    task=task,
+                    node=node,
+                    stream=chunk.stream,
+                    at_ms=at_ms,
+                    text=text,
+                    label=label,
+                    is_kept=is_kept,
+                )
+                self._lines.take(line, now_s)
+        return at_ms or 0
+
+    async def flush(self) -> None:
+        """Deliver the lines that have waited long enough, until cancelled."""
+        try:
+            while True:
+                await asyncio.sleep(FLUSH_S)
+                await self.pass_on()
+        finally:
+            await self.pass_on(is_last=True)
+
+    async def pass_on(self, *, is_last: bool = False) -> None:
+        """Deliver the lines that are ready; with `is_last`, all lines."""
+        async with self._delivering:
+            if lines := list(self._lines.rest() if is_last else self._lines.ready(self._now_s())):
+                await self._deliver(lines)
