@@ -318,7 +318,7 @@ REGISTRY: Mapping[type, Row] = {
     commands.SetDesired: Row(placements.set_desired, say.set_desired, set_many_desired),
     commands.LoseTask: Row(placements.lose_task, "lose task {task_id}{message}"),
     word_commands.KeepLastWords: Row(
-        agents.keep_last_words, "keep the last lines of task {task_id}"
+        nodes.keep_last_words, "keep the last lines of task {task_id}"
     ),
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
     commands.SetRollout: Row(rollouts.set_rollout, say.set_rollout),

@@ -5,16 +5,12 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
-from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
-from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.task_rows import altered
-from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.view import Table
 
 Effects = tuple[tuple[str, str], ...]
 
@@ -149,20 +145,3 @@ def _forward(task: Task, reported: TaskStatus) -> TaskStatus:
     if present.state.is_terminal or reported.state < present.state:
         return present
     return reported
-
-
-def keep_last_words(transaction: Transaction, command: KeepLastWords) -> Effects:
-    """Record the last lines that the leader has read from the agent of a failed task."""
-    view, lines = transaction.view, command.lines
-    task = view.tasks.get(command.task_id)
-    if task is None or task.service_id not in view.services:
-        raise NotFound(f"there is no task {command.task_id!r:.80}")
-    if len(lines) > MAX_LINES or sum(len(line.text.encode()) for line in lines) > MAX_BYTES:
-        raise Invalid(f"last words have at most {MAX_LINES} lines and {MAX_BYTES} bytes")
-    if task.id in view.last_words:
-        return ()
-    if (oldest := next_to_go(view, task.service_id)) is not None:
-        transaction.drop_row(Table.LAST_WORDS, oldest.id)
-    row = LastWords(task=task, lines=lines, kept_at_ms=view.clock_ms)
-    transaction.put_row(Table.LAST_WORDS, task.id, row)
-    return ()

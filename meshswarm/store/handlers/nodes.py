@@ -2,13 +2,16 @@
 
 from attrs import evolve
 
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.volumes import forget_node_volumes
+from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.set_prospects import sets_keeping
+from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent
 from meshswarm.store.transaction import Transaction
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 Effects = tuple[tuple[str, str], ...]
 
@@ -77,3 +80,20 @@ def record_event(transaction: Transaction, command: RecordNodeEvent) -> Effects:
     )
     transaction.put_node(evolve(node, events=(*node.events, event)[-MAX_EVENTS:]))
     return ((node.name, command.event),)
+
+
+def keep_last_words(transaction: Transaction, command: KeepLastWords) -> Effects:
+    """Record the last lines of a failed task, so that they outlive its node."""
+    view, lines = transaction.view, command.lines
+    task = view.tasks.get(command.task_id)
+    if task is None or task.service_id not in view.services:
+        raise NotFound(f"there is no task {command.task_id!r:.80}")
+    if len(lines) > MAX_LINES or sum(len(line.text.encode()) for line in lines) > MAX_BYTES:
+        raise Invalid(f"last words have at most {MAX_LINES} lines and {MAX_BYTES} bytes")
+    if task.id in view.last_words:
+        return ()
+    if (oldest := next_to_go(view, task.service_id)) is not None:
+        transaction.drop_row(Table.LAST_WORDS, oldest.id)
+    row = LastWords(task=task, lines=lines, kept_at_ms=view.clock_ms)
+    transaction.put_row(Table.LAST_WORDS, task.id, row)
+    return ()
