@@ -115,6 +115,14 @@ class Image:
     """Whether a user has removed this copy of a project's folder. New volumes then start empty."""
 
     @property
+    def engine_ids(self) -> tuple[str, ...]:
+        """Return the ids that the image can have in an engine."""
+        # In a containerd store the original has another id than a copy. A client that is limited
+        # to stacks is not believed on that.
+        originals = (one.source_id for one in self.names if one.source_id and not one.stack)
+        return tuple(dict.fromkeys((self.manifest.config.digest, self.manifest.digest, *originals)))
+
+    @property
     def title(self) -> str:
         """Return the image's latest name, or the beginning of its digest."""
         if self.manifest.files is not None:

@@ -17,6 +17,12 @@ FETCH, PUT, EXPORT, TIDY = "image.fetch", "image.put", "image.export", "image.ti
 READ, OFFER = "image.read", "image.offer"
 """The methods of agents for other agents."""
 
+INVENTORY, KEEP = "image.inventory", "image.keep"
+"""The methods of agents for the leader. Clients may ask for the inventory too."""
+
+ON_NO_NODE = "is on no node that answers"
+"""The words by which the leader knows a task that failed since nobody could send its image."""
+
 DAMAGED = "damaged_layer"
 """The event of a node that received a layer with a wrong digest."""
 
@@ -56,6 +62,14 @@ class Duties:
     """The blobs that must stay, by image."""
     unpinned: tuple[str, ...] = ()
     """The blobs that stay while the cache has room."""
+
+
+@frozen(kw_only=True)
+class Inventory:
+    """The answer to `INVENTORY`: the whole blobs in a node's cache, and its engine's images."""
+
+    blobs: tuple[str, ...] = ()
+    image_ids: tuple[str, ...] = ()
 
 
 @frozen(kw_only=True)

@@ -1,5 +1,7 @@
 """Create the features' parts on a manager. Their work begins when that manager leads."""
 
+from functools import partial
+
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.features.alerts.leader.notifier import Notifier
@@ -12,6 +14,7 @@ from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.images.leader import serve_image_directory
+from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.features.last_words.leader import LastWordsKeeper
 from meshswarm.features.pools.leader.keeper import PoolKeeper
 from meshswarm.features.volume_backups.leader import BackupRunner
@@ -44,6 +47,9 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,
         "repository": BackupKeeper(Session(manager, agent.reach, agent.data_dir / FOLDER)).run,
+        "image reminders": partial(
+            ImageReminders(manager.proposals.propose, agent.reach).run, manager.driver
+        ),
         "transfers": TransferReminders(manager.driver, agent.reach).run,
         "backups": BackupRunner(manager, agent.reach).run,
         "alerts": Notifier(manager, manager.identity.cluster_name).run,

@@ -15,7 +15,9 @@ from tests.support.patience import PATIENCE_S
 from tests.support.samples import sample
 
 LOWEST_ROLE = {
-    AccessRole.VIEW: "backup.list disk.list registry.copies standby.asides standby.status",
+    AccessRole.VIEW: (
+        "backup.list disk.list image.inventory registry.copies standby.asides standby.status"
+    ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
         "image.fetch image.put paths.look registry.check "
@@ -24,8 +26,8 @@ LOWEST_ROLE = {
     AccessRole.ADMIN: "image.tidy repository.check repository.open",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
-        "registry.digest registry.prefetch standby.poll standby.send "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "
+        "image.keep registry.digest registry.prefetch standby.poll standby.send "
         "transfer.describe transfer.send transfer.work"
     ),
 }

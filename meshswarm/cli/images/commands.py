@@ -15,6 +15,7 @@ from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.client import Client
+from meshswarm.features.images.holders import find_holders
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import Table, View
 
@@ -101,8 +102,8 @@ def ls(
     Example: `meshswarm image ls --filter state=current`
     """
 
-    async def make(_: Client, view: View) -> Listing:
-        return images(view, now_ms())
+    async def make(client: Client, view: View) -> Listing:
+        return images(view, now_ms(), await find_holders(view, client.reach))
 
     tables = (
         Table.IMAGES,

@@ -4,6 +4,7 @@ import re
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.features.images.holders import Holders
 from meshswarm.formats.wording import age
 from meshswarm.model.image import Image, ImageName, familiar, short
 from meshswarm.model.image_messages import megabytes
@@ -13,11 +14,11 @@ from meshswarm.store.topics.images import RemoveImage
 from meshswarm.store.view import View
 
 
-def images(view: View, now_ms: int) -> Listing:
+def images(view: View, now_ms: int, holders: Holders | None = None) -> Listing:
     """List each present name, and each image without one. The latest push comes first."""
     pinned = pinned_digests(view)
     rows = [
-        image_row(view, image, name, is_pinned=image.digest in pinned)
+        image_row(view, image, name, is_pinned=image.digest in pinned, holders=holders)
         for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest))
         for name in _shown(image)
     ]
@@ -32,6 +33,7 @@ def images(view: View, now_ms: int) -> Listing:
             Column("STACK", "stack", is_wide=not any(row["stack"] for row in rows)),
             Column("PLATFORM", "platform", is_wide=True),
             Column("PUSHED TO", "nodes", is_wide=True),
+            Column("HELD BY", "held_by", is_wide=True),
         ),
         rows=rows,
         name_key="reference",
@@ -47,16 +49,22 @@ def _shown(image: Image) -> list[ImageName]:
     return current or list(image.names[-1:]) or [ImageName(name="", is_current=False)]
 
 
-def image_row(view: View, image: Image, name: ImageName, *, is_pinned: bool) -> Row:
+def image_row(
+    view: View, image: Image, name: ImageName, *, is_pinned: bool, holders: Holders | None = None
+) -> Row:
     """Return the row of an image under one name. Its keys are the JSON contract."""
     earlier = "earlier" if is_pinned else "unused" if name.name else "incomplete"
     if image.manifest.files is not None and is_pinned:
         earlier = "files"
+    state = "current" if name.is_current else earlier
+    held_by = holders.names[image.digest] if holders else []
+    if holders and not held_by and (name.is_current or is_pinned):
+        state = "missing" if holders.is_complete else "unknown"
     return {
         "name": name.name or None,
         "digest": image.digest,
         "reference": name.name if name.is_current else image.digest,
-        "state": "current" if name.is_current else earlier,
+        "state": state,
         "stack": name.stack or None,
         "platform": image.manifest.platform,
         "size_bytes": image.manifest.size,
@@ -64,6 +72,7 @@ def image_row(view: View, image: Image, name: ImageName, *, is_pinned: bool) -> 
         "pushed_at_ms": image.pushed_at_ms,
         "used_by": users_of(view, image.digest) if is_pinned else [],
         "nodes": [view.nodes[one].name for one in image.nodes if one in view.nodes],
+        "held_by": held_by,
     }
 
 

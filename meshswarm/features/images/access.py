@@ -6,7 +6,18 @@ from meshswarm.features.images.leader import check_needs
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.image import DIGEST, short
-from meshswarm.model.image_messages import EXPORT, FETCH, OFFER, PUT, READ, TIDY, Offer, Read
+from meshswarm.model.image_messages import (
+    EXPORT,
+    FETCH,
+    INVENTORY,
+    KEEP,
+    OFFER,
+    PUT,
+    READ,
+    TIDY,
+    Offer,
+    Read,
+)
 from meshswarm.store.view import View
 
 _PUSHING = Need(AccessRole.DEPLOY, "pushing images")
@@ -35,6 +46,8 @@ METHODS = {
     PUT: NodeMethod(need=_PUSHING),
     EXPORT: NodeMethod(need=_PUSHING, check_client=_check_export),
     TIDY: NodeMethod(need=Need(AccessRole.ADMIN, "pruning nodes")),
+    INVENTORY: NodeMethod(need=Need(AccessRole.VIEW)),
+    KEEP: NodeMethod(),
     READ: NodeMethod(check_worker=_check_read),
     OFFER: NodeMethod(check_worker=_check_offer),
 }

@@ -13,7 +13,13 @@ from meshswarm.model.image import Image, short
 from meshswarm.model.image_messages import DUTIES, FIND, Duties, Location, Source
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.model.service import RuntimeKind
-from meshswarm.store.lookups.images import KEEPERS, engine_nodes, pinned_digests
+from meshswarm.store.lookups.images import (
+    KEEPERS,
+    NEEDED_KEEPERS,
+    engine_nodes,
+    irreplaceable,
+    pinned_digests,
+)
 from meshswarm.store.lookups.volume_transfers import specs_moving_to
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import View
@@ -46,7 +52,9 @@ def check_needs(view: View, node_id: NodeId, digest: str) -> None:
     The target of a move counts as running the images of the tasks that move.
     """
     image = view.images.get(digest)
-    if image and (node_id in image.nodes or _keeps(view, node_id, image, _able(view))):
+    if image and node_id in image.nodes:
+        return
+    if image and _keeps(view, node_id, image, _able(view), _needed(view)):
         return
     if any(digest in spec.digests for spec in specs_moving_to(view, node_id)):
         return
@@ -67,11 +75,13 @@ def location_of(view: View, node_id: NodeId, digest: str) -> Location:
         # A copy cannot be checked against a registry's digest, so not every worker is asked.
         order += [one for one, node in able.items() if node.role is NodeRole.MANAGER]
     else:
-        keepers = _keepers(image, able)
-        order = [one for one in dict.fromkeys((*keepers, *image.nodes, *order)) if one in able]
+        keepers = _keepers(image, able, _needed(view))
+        # Further keepers come last, so that a deploy does not reorder a chain that is at work.
+        linked = (*keepers[:KEEPERS], *image.nodes, *order, *keepers)
+        order = [one for one in dict.fromkeys(linked) if one in able]
         if node_id in order:
             upstream = order[: order.index(node_id)][::-1][:MAX_UPSTREAM]
-        order += able
+        order = [*keepers, *order, *able]
     others = [one for one in dict.fromkeys(order) if one != node_id and one not in upstream]
     return Location(
         index=view.index,
@@ -88,25 +98,47 @@ def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
         raise Unavailable("this manager does not know the node yet")
     if not view.images and not held:
         return Duties(index=view.index)
-    able, pinned = _able(view), pinned_digests(view)
+    able, pinned, needed = _able(view), pinned_digests(view), _needed(view)
     kept = {
         image.digest: tuple(one.digest for one in (image.manifest.config, *image.manifest.layers))
         for image in view.images.values()
-        if _keeps(view, node_id, image, able)
+        if _keeps(view, node_id, image, able, needed)
     }
+    spare = kept.keys() - needed
+    if view.nodes[node_id].role is NodeRole.MANAGER:
+        # While its engine is away, a manager fetches nothing, but keeps what it has.
+        spare |= needed - kept.keys()
     return Duties(
         index=view.index,
         obsolete=tuple(one for one in held if one not in view.images and one not in pinned),
-        pinned={digest: blobs for digest, blobs in kept.items() if digest in pinned},
-        unpinned=tuple({blob for digest in kept.keys() - pinned for blob in kept[digest]}),
+        pinned={digest: blobs for digest, blobs in kept.items() if digest in needed},
+        unpinned=tuple(
+            {blob.digest for one in spare for blob in view.images[one].manifest.blobs()}
+        ),
     )
+
+
+def needed_by_keeper(view: View) -> dict[NodeId, set[str]]:
+    """Return the digests of the irreplaceable images that each node must keep."""
+    able, needed = _able(view), _needed(view)
+    kept: dict[NodeId, set[str]] = {}
+    for digest in needed:
+        for node_id in _keepers(view.images[digest], able, needed):
+            kept.setdefault(node_id, set()).add(digest)
+    return kept
+
+
+def _needed(view: View) -> set[str]:
+    return {image.digest for image in irreplaceable(view)}
 
 
 def _able(view: View) -> dict[NodeId, Node]:
     return {node.id: node for node in engine_nodes(view) if not is_earlier(node, WITH_TRANSFERS)}
 
 
-def _keeps(view: View, node_id: NodeId, image: Image, able: dict[NodeId, Node]) -> bool:
+def _keeps(
+    view: View, node_id: NodeId, image: Image, able: dict[NodeId, Node], needed: set[str]
+) -> bool:
     """Return whether the node that asks is a keeper of the image.
 
     A node that just came back still counts as down, and must not drop its blobs for that. Neither
@@ -115,20 +147,23 @@ def _keeps(view: View, node_id: NodeId, image: Image, able: dict[NodeId, Node]) 
     node = view.nodes.get(node_id)
     if node and (RuntimeKind.DOCKER in node.description.runtimes or node_id in image.nodes):
         able = able | {node_id: node}
-    return node_id in _keepers(image, able)
+    return node_id in _keepers(image, able, needed)
 
 
-def _keepers(image: Image, able: dict[NodeId, Node]) -> list[NodeId]:
+def _keepers(image: Image, able: dict[NodeId, Node], needed: set[str]) -> list[NodeId]:
+    """Return the first nodes of the push; for a needed image also managers and further nodes."""
     if image.is_discarded:
         return []
     substitutes = (one for one, node in able.items() if not node.description.low_disk)
-    keepers: list[NodeId] = []
-    for one in chain(image.nodes, substitutes):
-        if one in able and one not in keepers:
-            keepers.append(one)
-        if len(keepers) == KEEPERS:
-            break
-    return keepers
+    candidates = [one for one in dict.fromkeys(chain(image.nodes, substitutes)) if one in able]
+    keepers = candidates[:KEEPERS]
+    if image.digest not in needed:
+        return keepers
+    managers = (one for one, node in able.items() if node.role is NodeRole.MANAGER)
+    keepers = list(dict.fromkeys((*keepers, *managers)))
+    # A manager with a low disk keeps what it has, but cannot fetch the rest. So it does not count.
+    lacking = NEEDED_KEEPERS - sum(one in candidates for one in keepers)
+    return keepers + [one for one in candidates if one not in keepers][: max(0, lacking)]
 
 
 def _running(view: View, digest: str) -> set[NodeId | None]:

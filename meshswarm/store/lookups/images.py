@@ -11,6 +11,9 @@ from meshswarm.store.view import View
 KEEPERS = 2
 """How many nodes keep all layers of an image, for nodes that need the image later."""
 
+NEEDED_KEEPERS = 3
+"""How many nodes at least keep an image that is `irreplaceable`. All managers are among them."""
+
 
 def image_named(view: View, name: str, stack: str | None) -> Image | None:
     """Return the image that was last pushed under a name, for this stack or for all stacks."""

@@ -6,13 +6,13 @@ from attrs import evolve
 from meshswarm.actions.images.chain import chain_of
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.features.images.leader import check_needs, duties_of, location_of
-from meshswarm.model.image import Image
-from meshswarm.model.node import NodeState
+from meshswarm.model.image import Image, ImageName
+from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.store.persistent_map import Map
 from tests.support.builders import node, service, task, view
 from tests.support.images import manifest_of
 
-A, B, C, D = map(node, "abcd")
+A, B, C, D, E = (node(name, role=NodeRole.WORKER) for name in "abcde")
 MANIFEST = manifest_of(b"1")
 DIGEST = MANIFEST.digest
 
@@ -23,6 +23,10 @@ def state(*nodes):
     return evolve(view(nodes, [web], [task(web, on=D)]), images=Map({DIGEST: image}))
 
 
+def keepers(rows):
+    return "".join(x.name for x in rows.sorted_nodes() if duties_of(rows, x.id, ()).pinned)
+
+
 def test_a_late_node_joins_the_end_of_the_chain():
     assert [one.name for one in location_of(state(A, B, C, D), D.id, DIGEST).upstream] == ["b", "a"]
 
@@ -30,13 +34,34 @@ def test_a_late_node_joins_the_end_of_the_chain():
 def test_a_worker_without_a_task_may_not_have_the_image():
     check_needs(state(A, B, C, D), D.id, DIGEST)
     with pytest.raises(Denied):
-        check_needs(state(A, B, C, D), C.id, DIGEST)
+        check_needs(state(A, B, C, D, E), E.id, DIGEST)
 
 
 def test_another_node_keeps_the_layers_of_a_keeper_that_is_down():
-    assert not duties_of(state(A, B, C, D), C.id, ()).pinned
-    without_a = state(evolve(A, state=NodeState.DOWN), B, C, D)
-    assert all(DIGEST in duties_of(without_a, one.id, ()).pinned for one in (A, B, C))
+    assert keepers(state(A, B, C, D, E)) == "abc"
+    assert keepers(state(evolve(A, state=NodeState.DOWN), B, C, D, E)) == "abcd"
+
+
+def test_every_manager_keeps_a_needed_image_although_it_missed_the_push():
+    assert keepers(state(A, B, C, D, *map(node, "wxyz"))) == "abwxyz"
+
+
+def test_a_manager_with_a_low_disk_does_not_count_as_a_copy():
+    low = evolve(node("m"), description=evolve(A.description, low_disk="its disk is low"))
+    assert keepers(state(A, B, C, D, low)) == "abcm"
+
+
+def test_a_manager_whose_engine_is_away_drops_no_needed_layer():
+    manager = node("m", runtimes=())
+    duties = duties_of(state(A, B, manager), manager.id, ())
+    assert {blob.digest for blob in MANIFEST.blobs()} == set(duties.unpinned)
+
+
+@pytest.mark.parametrize(("name", "expected"), [("app", "am"), ("other", "")])
+def test_a_service_without_a_digest_needs_the_image_of_its_name(name, expected):
+    image = Image(digest=DIGEST, manifest=MANIFEST, names=(ImageName(name="app:latest"),))
+    rows = view([A, node("m")], [service("web", image=name)])
+    assert expected == keepers(evolve(rows, images=Map({DIGEST: image})))
 
 
 def test_a_node_without_an_engine_keeps_only_what_was_pushed_to_it():

@@ -32,6 +32,11 @@ class BlobFile:
     idle_s: float
 
     @property
+    def is_whole(self) -> bool:
+        """Return whether the file has its final name."""
+        return "." not in self.name
+
+    @property
     def digest(self) -> str:
         """Return the digest of the whole blob."""
         return f"sha256:{self.name.partition('.')[0]}"
@@ -100,6 +105,12 @@ class BlobFiles:
             return self.path(blob.digest).stat().st_size == blob.size
         except FileNotFoundError:
             return False
+
+    def touch(self, digests: Iterable[str]) -> None:
+        """Note these blobs as used."""
+        for digest in digests:
+            with suppress(FileNotFoundError):
+                os.utime(self.path(digest))
 
     def missing_bytes(self, blobs: Iterable[Blob]) -> int:
         """Return how many bytes of these blobs are still to come."""
@@ -187,7 +198,7 @@ def surplus(
     """
     total, chosen = sum(file.size for file in files), []
     for file in sorted(files, key=lambda one: (one.digest in wanted, -one.idle_s)):
-        is_old = is_thorough or file.idle_s > (PARTIAL_S if "." in file.name else SPARE_S)
+        is_old = is_thorough or file.idle_s > (SPARE_S if file.is_whole else PARTIAL_S)
         is_spare = is_old and file.digest not in wanted
         if file.digest not in needed and (is_spare or total > limit_bytes):
             chosen.append(file)

@@ -49,9 +49,9 @@ class ClusterCalls:
         self._note(location.index, least)
         return location
 
-    async def duties(self, held: Sequence[str]) -> Duties:
-        """Return what this node keeps."""
-        least = self._index
+    async def duties(self, held: Sequence[str], index: int = 0) -> Duties:
+        """Return what this node keeps, from a state that has at least the log entry `index`."""
+        least = max(index, self._index)
         reply = await self._session.link.call(Lane.DATA, DUTIES, list(held), timeout_s=ANSWER_S)
         duties = codec.decode(whole_of(reply), Duties, lenient=True)
         self._note(duties.index, least)

@@ -12,7 +12,7 @@ from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.uploads import Uploads
 from meshswarm.formats import codec
 from meshswarm.model.image import Blob, Image, short
-from meshswarm.model.image_messages import READ, Location, Read, Source
+from meshswarm.model.image_messages import ON_NO_NODE, READ, Location, Read, Source
 
 log = logging.getLogger(__name__)
 
@@ -78,9 +78,7 @@ class Download:
         advice = ": push it again" if self.location.image else ""
         if self.image.manifest.files is not None:
             advice = ": deploy the project again"
-        return NotFound(
-            f"{self.title} is on no node that answers{advice} ({why or 'no other node is up'})"
-        )
+        return NotFound(f"{self.title} {ON_NO_NODE}{advice} ({why or 'no other node is up'})")
 
     async def _round(self, part: PartialBlob, problems: dict[str, str], *, is_first: bool) -> bool:
         for name, attempt in self._attempts(is_first=is_first):

@@ -54,14 +54,14 @@ class EngineStore:
         """Return the image with this name or id, if the engine has it."""
         return await self._looks.run(self._engine.inspect, reference)
 
+    async def ids(self) -> tuple[str, ...]:
+        """Return the ids of all images in the engine."""
+        return tuple(await self._looks.run(self._engine.layers))
+
     async def id_of(self, image: Image) -> str:
         """Return the id that the image has in this engine; empty if the engine lacks it."""
-        manifest = image.manifest
-        # In a containerd store the original has another id than a copy. A client that is limited
-        # to stacks is not believed on that.
-        originals = [one.source_id for one in image.names if one.source_id and not one.stack]
-        layers = tuple(layer.digest for layer in manifest.layers)
-        for one in dict.fromkeys((manifest.config.digest, manifest.digest, *originals)):
+        layers = tuple(layer.digest for layer in image.manifest.layers)
+        for one in image.engine_ids:
             found = await self.inspect(one)
             if found is not None and (found.id, found.layers) == (one, layers):
                 return one

@@ -23,10 +23,10 @@ from meshswarm.features.images.agent.upkeep import Upkeep
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
-from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model import image_messages as messages
 from meshswarm.model.image import Blob, Manifest, short
-from meshswarm.model.image_messages import Fetch, Offer, Progress, Read
+from meshswarm.model.image_messages import Fetch, Inventory, Offer, Progress, Read
 
 LOOKS_S = (0.002, 0.003, 0.005, *(0.02,) * 25)
 """The pauses after which a client's question looks for news of a transfer. Then it is answered."""
@@ -67,6 +67,8 @@ class ImageService:
         serve_call(endpoint, messages.EXPORT, self._export)
         serve_call(endpoint, messages.OFFER, self._offer)
         serve_call(endpoint, messages.TIDY, self._tidy)
+        serve_call(endpoint, messages.INVENTORY, self._inventory)
+        serve_call(endpoint, messages.KEEP, self._keep)
         serve_stream(endpoint, messages.READ, self._read)
 
     async def run(self) -> None:
@@ -223,6 +225,18 @@ class ImageService:
             return await self._store.export(found, name)
         except OSError as error:
             raise disk_error(error, self._node) from error
+
+    async def _inventory(self, _: Request) -> Reply:
+        files = await self._cache.disk.run(self._cache.files.listed, 0.0)
+        blobs = tuple(file.digest for file in files if file.is_whole)
+        inventory = Inventory(blobs=blobs, image_ids=await self._store.ids())
+        return Reply(None, in_parts(codec.encode(inventory)))
+
+    async def _keep(self, request: Request) -> Reply:
+        # This fails while the node's manager lags behind, so that the leader calls again.
+        await self._cluster.duties((), codec.structure(request.body, int))
+        self.upkeep.due.set()
+        return Reply(None)
 
     async def _tidy(self, request: Request) -> Reply:
         is_dry = codec.structure(request.body, dict[str, bool]).get("dry_run", True)

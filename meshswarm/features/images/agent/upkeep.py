@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from contextlib import suppress
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
@@ -15,7 +16,7 @@ from meshswarm.features.images.agent.image_transfers import Transfers
 log = logging.getLogger(__name__)
 
 UPKEEP_S = 60.0
-"""The time between two rounds. So a keeper that only restarts is rarely replaced."""
+"""The longest time between two rounds."""
 
 
 class Upkeep:
@@ -32,11 +33,16 @@ class Upkeep:
         self._cache, self._store, self._cluster = cache, store, cluster
         self._transfers, self._limit_bytes = transfers, limit_bytes
         self._incomplete: list[str] = []
+        self.due = asyncio.Event()
+        """Set to begin the next round at once."""
 
     async def run(self) -> None:
         """Do a round regularly, until cancelled."""
         while True:
-            await asyncio.sleep(UPKEEP_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(UPKEEP_S):
+                    await self.due.wait()
+            self.due.clear()
             try:
                 await self.round()
             except (Unavailable, NotFound) as error:  # no manager, or one of an earlier release
@@ -59,12 +65,15 @@ class Upkeep:
         # Files are listed before the manager is asked, so its answer covers all of them.
         files = await self._cache.disk.run(self._cache.files.listed, time.time_ns() / 1e9)
         duties = await self._cluster.duties(await self._store.held())
-        whole = {file.digest for file in files if "." not in file.name}
+        whole = {file.digest for file in files if file.is_whole}
         self._incomplete = [one for one, blobs in duties.pinned.items() if set(blobs) - whole]
+        # So the blobs outlast the end of this node's duty, and the next keeper can fetch them.
+        pinned = {blob for blobs in duties.pinned.values() for blob in blobs}
+        await self._cache.disk.run(self._cache.files.touch, pinned)
         freed, names = 0, []
         for file in surplus(
             files,
-            needed=self._cache.busy.union(*duties.pinned.values()),
+            needed=self._cache.busy | pinned,
             wanted=set(duties.unpinned),
             limit_bytes=self._limit_bytes,
             is_thorough=is_thorough,
