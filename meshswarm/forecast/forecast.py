@@ -12,7 +12,9 @@ from functools import partial
 from attrs import Factory, evolve, field, frozen
 from attrs.validators import gt
 
+from meshswarm.control.explain.outages import outage_of
 from meshswarm.control.explain.sets import tell_sets
+from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.explain.why import why
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.clock import Clock, EventLoop
@@ -308,7 +310,8 @@ class _Model:
             return ()
         summary = why(view, service, self.ideal.log_time_ms()).summary
         of_sets = tell_sets(view, service, self.ideal.log_time_ms())
-        summary = tuple(line for line in summary if line not in of_sets)
+        of_outage = tell_outage(view, outage_of(view, service))
+        summary = tuple(line for line in summary[len(of_outage) :] if line not in of_sets)
         return summary if service.spec.mode.is_job else summary[1:]
 
     def _down(self, service: Service, was: _ServiceNow, now: _ServiceNow) -> list[Down]:

@@ -12,6 +12,11 @@ SEALED_RECEIVER = "alert receiver "
 
 RECEIVER_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}")
 
+ON_HOLD = (
+    "this restored cluster is on hold: it sends no alerts or heartbeats, starts no scheduled jobs "
+    "and makes no backups"
+)
+
 DELIVERY_S = 20.0
 """How long a webhook or command may take for one notification."""
 
@@ -31,6 +36,12 @@ class AlertKind(Enum):
     WRITES_LOST = "writes_lost"
     STANDBY_MISSING = "standby_missing"
     STANDBY_BEHIND = "standby_behind"
+    SERVICE_DOWN = "service_down"
+    NO_MAJORITY = "no_majority"
+    BACKUP_FAILED = "backup_failed"
+    BACKUP_OLD = "backup_old"
+    BACKUP_SHRUNK = "backup_shrunk"
+    DRILL_FAILED = "drill_failed"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
@@ -44,6 +55,8 @@ class ReceiverKind(Enum):
 
     WEBHOOK = "webhook"
     COMMAND = "command"
+    HEARTBEAT = "heartbeat"
+    """A URL that gets no alerts, but a request each minute while the cluster has a leader."""
 
 
 def alert_key(kind: AlertKind, subject: str) -> str:
@@ -75,8 +88,8 @@ class Alert:
 
     @property
     def order(self) -> tuple[int, str]:
-        """Return the sort key by which alerts are shown."""
-        return _RANKS[self.kind], self.subject
+        """Return the sort key by which alerts are shown. Services that are down come first."""
+        return -1 if self.kind is AlertKind.SERVICE_DOWN else _RANKS[self.kind], self.subject
 
 
 @frozen(kw_only=True)
@@ -100,7 +113,13 @@ class Receiver:
     tested_id: str = ""
     """The latest test that the leader carried out."""
     test_error: str = ""
+    """Why that test failed. Each heartbeat counts as a test."""
     version: Version = Version(0)
+
+    @property
+    def gets_alerts(self) -> bool:
+        """Return whether the receiver gets alerts, and not heartbeats."""
+        return self.kind is not ReceiverKind.HEARTBEAT
 
 
 @frozen(kw_only=True)

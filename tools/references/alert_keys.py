@@ -12,11 +12,11 @@ SECTIONS = (
         "`alert ls`",
         keys_of(rows.receiver_row),
         {
-            "kind": "`webhook` or `command`",
+            "kind": "`webhook`, `command` or `heartbeat`",
             "target": "The webhook's scheme and host, or the command's program",
-            "delivered_at": "When it last accepted a message",
+            "delivered_at": "When it last accepted a message, or began to accept heartbeats",
             "waiting": "Number of messages that it has not accepted yet",
-            "error": "Why the first of these messages could not be delivered",
+            "error": "Why the first of these messages, or the last heartbeat, has failed",
         },
     ),
     (
@@ -25,9 +25,10 @@ SECTIONS = (
         keys_of(rows.alert_row),
         {
             "name": "`KIND/SUBJECT`",
-            "kind": f"{_KINDS}, or `undelivered` for messages that a receiver has not accepted",
+            "kind": f"{_KINDS}, `hold` for a restored cluster that sends nothing, "
+            "or `undelivered` for messages that a receiver has not accepted",
             "subject": "Name of the node, service, job, certificate, volume or receiver",
-            "state": "`firing`, `silenced` if another alert explains it, or `retrying`",
+            "state": "`firing`, `silenced` if another alert explains it, `retrying` or `held`",
             "since": "When it began",
             "cause": "Name of the alert that explains it",
             "message": "What is wrong, as a sentence",

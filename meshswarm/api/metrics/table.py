@@ -66,6 +66,11 @@ def _nodes_by_state(facts: Facts) -> Samples:
     return (((state.value,), states.count(state)) for state in NodeState)
 
 
+def _last_backup(facts: Facts) -> Samples:
+    starts = (row.started_at_ms for row in facts.view.backups.values() if row.is_whole)
+    return [((), _seconds(max(starts, default=0)))] if facts.view.backup_plans else []
+
+
 def _last_success_s(job: JobFacts) -> float | None:
     ends = [run.ended_at_ms or 0 for run in job.runs if run.phase is RunPhase.COMPLETE]
     return _seconds(max(ends, default=None))
@@ -254,6 +259,11 @@ OF_CLUSTER = {
              lambda s: _seconds(s.last_switch.at_ms) if s.last_switch else None),
         _set("takeover_last_lost_seconds", "Writes that it may have lost; NaN if that is unknown.",
              _lost_s),
+    ),
+    "Backups": (
+        Metric("backup_last_success_timestamp_seconds",
+               "When the last whole backup in the repository began; 0 before the first one.",
+               (), _last_backup),
     ),
     "Alerts": (
         Metric("alert_firing", "An alert that fires. It is silenced if another one explains it.",

@@ -59,6 +59,14 @@ def add(
         ),
     ] = None,
     output: Output = None,
+    heartbeat: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL",
+            help="Post to this URL each minute, for an outside watcher that raises an alarm when "
+            "the requests stop. With -, read the URL from standard input.",
+        ),
+    ] = None,
 ) -> None:
     """Add a receiver of alerts, or replace its target.
 
@@ -66,14 +74,19 @@ def add(
 
     Example: `meshswarm alert add chat --webhook https://chat.example.com/hooks/KEY`
     """
-    if (webhook is None) == (command is None):
-        raise typer.BadParameter("give either --webhook or --command")
+    targets = {
+        ReceiverKind.WEBHOOK: webhook,
+        ReceiverKind.COMMAND: command,
+        ReceiverKind.HEARTBEAT: heartbeat,
+    }
+    given = [(kind, text) for kind, text in targets.items() if text is not None]
+    if len(given) != 1:
+        raise typer.BadParameter("give either --webhook or --command or --heartbeat")
     if payload is not None and webhook is None:
-        raise typer.BadParameter("--payload needs --webhook; a command always gets JSON")
-    if webhook == "-":
-        webhook = sys.stdin.buffer.read(2 * MAX_TARGET_BYTES).decode(errors="replace").strip()
-    kind = ReceiverKind.COMMAND if webhook is None else ReceiverKind.WEBHOOK
-    options, text = options_of(ctx, output), webhook or command or ""
+        raise typer.BadParameter("--payload needs --webhook; other receivers always get JSON")
+    options, (kind, text) = options_of(ctx, output), given[0]
+    if text == "-" and command is None:
+        text = sys.stdin.buffer.read(2 * MAX_TARGET_BYTES).decode(errors="replace").strip()
     target_of(kind, text)  # refuse a wrong target without asking the cluster
     outcome = ask(options, lambda client: add_receiver(client, name, kind, text, payload))
     show(options, effects(outcome.effects))
@@ -97,7 +110,7 @@ def ls(
             await client.read(Table.ALERT_RECEIVERS)  # by itself, a hidden table is refused
         return receivers(view, now_ms())
 
-    tables = (Table.ALERT_RECEIVERS, Table.NOTIFICATIONS)
+    tables = (Table.ALERT_RECEIVERS, Table.NOTIFICATIONS, Table.BACKUP_PLANS)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
 
 
@@ -142,5 +155,5 @@ def status(
     async def make(_: Client, view: View) -> Listing:
         return rows.status(view, max(now_ms(), view.clock_ms))
 
-    tables = (*TABLES, Table.NOTIFICATIONS)
+    tables = (*TABLES, Table.NOTIFICATIONS, Table.ALERT_RECEIVERS)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)

@@ -19,7 +19,7 @@ TEST_S = 3 * DELIVERY_S
 
 def target_of(kind: ReceiverKind, text: str) -> tuple[str, str]:
     """Return what listings show of a URL or command, and what is encrypted. Raises `Invalid`."""
-    if kind is ReceiverKind.WEBHOOK:
+    if kind is not ReceiverKind.COMMAND:
         return webhook_of(text).shown, text
     words = words_of(text)
     return words[0], "\0".join(words)

@@ -4,8 +4,9 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.formats.wording import age, first_few
-from meshswarm.model.alert import Alert, Notification, Receiver
+from meshswarm.model.alert import ON_HOLD, Alert, Notification, Receiver
 from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import View
 
 
@@ -13,7 +14,12 @@ def receivers(view: View, now_ms: int) -> Listing:
     """List the receivers, without the secret parts of their targets."""
 
     def delivered(row: Row) -> str:
-        at_ms = view.alert_receivers[str(row["name"])].delivered_at_ms
+        receiver = view.alert_receivers[str(row["name"])]
+        at_ms = receiver.delivered_at_ms
+        if is_held(view):
+            return "on hold"
+        if at_ms and not receiver.gets_alerts:
+            return "no longer" if receiver.test_error else "each minute"
         return f"{age(at_ms, now_ms)} ago" if at_ms else "never"
 
     rows = view.alert_receivers
@@ -34,6 +40,7 @@ def receivers(view: View, now_ms: int) -> Listing:
 def receiver_row(view: View, receiver: Receiver) -> Row:
     """Return the row of a receiver."""
     queue = queue_of(view, receiver.name)
+    error = queue[0].error if queue else "" if receiver.gets_alerts else receiver.test_error
     return {
         "name": receiver.name,
         "kind": receiver.kind.value,
@@ -41,7 +48,7 @@ def receiver_row(view: View, receiver: Receiver) -> Row:
         "updated_at": instant(receiver.updated_at_ms),
         "delivered_at": instant(receiver.delivered_at_ms),
         "waiting": len(queue),
-        "error": (queue[0].error or None) if queue else None,
+        "error": error or None,
     }
 
 
@@ -51,12 +58,18 @@ def status(view: View, now_ms: int) -> Listing:
     failed = sorted((n for n in view.notifications.values() if n.error), key=lambda n: n.receiver)
     rows = [*map(alert_row, alerts), *(_undelivered_row(view, one, now_ms) for one in failed)]
     began = [*(one.since_ms for one in alerts), *(one.created_at_ms for one in failed)]
-    since = {row["name"]: at_ms for row, at_ms in zip(rows, began, strict=True)}
+    since = {row["name"]: age(at_ms, now_ms) for row, at_ms in zip(rows, began, strict=True)}
+    for name, one in sorted(view.alert_receivers.items()):
+        if one.test_error and not one.gets_alerts:
+            message = f"{name} does not get its heartbeats: {one.test_error}"
+            rows.append(_other_row("undelivered", name, "retrying", message))
+    if is_held(view):
+        rows.insert(0, _other_row("hold", "cluster", "held", f"{ON_HOLD}; {RESUME}"))
     return Listing(
         columns=(
             Column("ALERT", "name", is_kept=True),
             Column("STATE", "state", is_kept=True),
-            Column("SINCE", lambda row: age(since[row["name"]], now_ms)),
+            Column("SINCE", lambda row: since.get(row["name"], "")),
             Column("CAUSE", "cause"),
             Column("MESSAGE", "message", is_note=True),
         ),
@@ -86,12 +99,16 @@ def _undelivered_row(view: View, first: Notification, now_ms: int) -> Row:
         f"{first.receiver} has not got {about}: {first.error}; "
         f"attempt {first.attempts + 1} follows in {age(now_ms, first.not_before_ms)}"
     )
+    return _other_row("undelivered", first.receiver, "retrying", message, first.created_at_ms)
+
+
+def _other_row(kind: str, subject: str, state: str, message: str, since_ms: int = 0) -> Row:
     return {
-        "name": f"undelivered/{first.receiver}",
-        "kind": "undelivered",
-        "subject": first.receiver,
-        "state": "retrying",
-        "since": instant(first.created_at_ms),
+        "name": f"{kind}/{subject}",
+        "kind": kind,
+        "subject": subject,
+        "state": state,
+        "since": instant(since_ms),
         "cause": None,
         "message": message,
     }

@@ -8,11 +8,13 @@ from meshswarm.calls.attempts import denied
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.doctor.address_checks import means_itself
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
+from meshswarm.cli.doctor.data_checks import check_backups, check_outages
 from meshswarm.cli.doctor.engine_checks import is_too_old, too_old
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
 from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
+from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import copies_in_lines, findings
 from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few
@@ -44,6 +46,8 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
     if all(isinstance(answer.error, KeyRefused) for answer in facts.answers):
         yield of_error("key", denied([f"{each.name} ({each.address})" for each in facts.answers]))
         return
+    down = {one.service: one for one in outages(facts.view)}
+    yield from check_outages(facts.view, down.values())
     yield from check_quorum(facts.answers, facts.start)
     yield from check_reach(facts.answers)
     yield from check_addresses(facts)
@@ -55,7 +59,8 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         yield from check_engines(facts.nodes, facts.hosts)
         yield from check_overlay(facts.nodes, facts.networks)
         yield from check_published_ports(facts.services)
-    yield from check_data(facts.tasks)
+    yield from check_data([task for task in facts.tasks if task.service_name not in down])
+    yield from check_backups(facts.view, facts.now_ms)
     yield from check_standbys(facts)
     yield from check_room(facts)
 

@@ -10,7 +10,7 @@ from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
-from meshswarm.control.explain.sets import TABLES
+from meshswarm.control.explain.outages import TABLES
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
 from meshswarm.pacing.wall_clock import now_ms
@@ -59,8 +59,9 @@ async def _read(client: "Client") -> View | None:
     """Return the tables that the checks need, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            view = await client.read(*TABLES)
-            return await client.read(*TABLES, Table.TASKS) if view.held_volumes else view
+            view = await client.read(*(one for one in TABLES if one is not Table.TASKS))
+            is_any_down = any(node.state is NodeState.DOWN for node in view.nodes.values())
+            return await client.read(*TABLES) if view.held_volumes or is_any_down else view
     except (MeshswarmError, TimeoutError):
         return None
 

@@ -7,9 +7,11 @@ from collections.abc import Mapping
 
 from attrs import frozen
 
+from meshswarm.control.explain.outages import outage_of
 from meshswarm.control.explain.rollout import tell_rollout, tell_run
 from meshswarm.control.explain.sets import if_silent, tell_sets
 from meshswarm.control.explain.warnings import warnings_of
+from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.jobs.runs import is_complete
 from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
@@ -105,11 +107,12 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
         for slot in slots
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
+    summary = summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
-        summary=tuple(summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)),
+        summary=(*tell_outage(view, outage_of(view, service) if broken else None), *summary),
         slots=tuple(_report(view, service, slot, now_ms) for slot in listed),
     )
 

@@ -55,6 +55,11 @@ def put_receiver(transaction: Transaction, command: PutReceiver) -> Effects:
         )
     if present is not None and (present.kind, present.digest) == (row.kind, row.digest):
         return ((name, "unchanged"),)
+    if present is not None and present.gets_alerts != row.gets_alerts:
+        raise Invalid(
+            f"{name} is a {present.kind.value}, and cannot become a {row.kind.value}",
+            hint=f"choose another name, or first: meshswarm alert rm {name}",
+        )
     if present is not None:  # a test under way still gets its result
         row = evolve(row, test_id=present.test_id, tested_id=present.tested_id)
     transaction.put_row(Table.ALERT_RECEIVERS, name, evolve(row, updated_at_ms=view.clock_ms))
@@ -62,7 +67,7 @@ def put_receiver(transaction: Transaction, command: PutReceiver) -> Effects:
         _retry_now(transaction, name)
         return ((name, "updated"),)
     firing = sorted((one for one in view.alerts.values() if not one.cause), key=lambda a: a.order)
-    if firing:
+    if firing and row.gets_alerts:
         _queue(transaction, name, [AlertChange(alert=one, at_ms=view.clock_ms) for one in firing])
     return ((name, "created"),)
 
@@ -104,7 +109,8 @@ def change_alerts(transaction: Transaction, command: ChangeAlerts) -> Effects:
         if old is not None and not old.cause:
             changes.append(AlertChange(alert=old, at_ms=now_ms, is_over=True))
     for name in receivers if changes else ():
-        _queue(transaction, name, changes, command.gather_ms, command.pause_ms)
+        if transaction.view.alert_receivers[name].gets_alerts:
+            _queue(transaction, name, changes, command.gather_ms, command.pause_ms)
     return ()
 
 

@@ -4,7 +4,7 @@ from typing import get_args
 
 from meshswarm.model import backup
 from meshswarm.model import volume_set as sets
-from meshswarm.model.alert import LATER_KINDS, AlertKind
+from meshswarm.model.alert import LATER_KINDS, AlertKind, ReceiverKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
 from meshswarm.model.image import Image, ImageName, Manifest, ProjectPath
 from meshswarm.model.last_words import KeptLine, LastWords
@@ -62,6 +62,7 @@ NEWS |= News(
     },
 )
 NEWS |= News(members={AlertKind: frozenset(kind.name for kind in LATER_KINDS)})
+NEWS |= News(members={ReceiverKind: frozenset({"HEARTBEAT"})})
 NEWS |= News(
     classes=frozenset({AnnounceShutdown}), attributes={Node: frozenset({"is_shutting_down"})}
 )

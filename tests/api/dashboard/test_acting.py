@@ -23,7 +23,15 @@ from tests.support.http_api import free_address, new_client, new_secret, on_sock
 from tests.support.managers import idle_service, managers, until
 from tests.support.patience import PATIENCE_S
 
-FIELDS = {"service": "web", "job": "j", "node": "n1", "volumes": "v w", "replicas": "2", "to": "1"}
+FIELDS = {
+    "volume": "v",
+    "service": "web",
+    "job": "j",
+    "node": "n1",
+    "volumes": "v w",
+    "replicas": "2",
+    "to": "1",
+}
 SHOP_ONLY = Access(role=AccessRole.DEPLOY, stacks=("shop",))
 
 

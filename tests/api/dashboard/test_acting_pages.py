@@ -264,7 +264,7 @@ async def test_a_service_starts_without_the_data_of_a_lost_host(tmp_path, chromi
     ):
         await manager.propose(held)
         await manager.propose(PutService(spec=service_spec("db", mounts=(mount,))))
-        await page.goto("/ui/")
+        await page.goto("/ui/services/db")
         said = "Tasks may start without the data of data."
         await press(page, "Start without its data", said, asks=True)
         assert backend.view.held_volumes["db.1"].node_id is None

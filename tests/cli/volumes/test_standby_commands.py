@@ -187,6 +187,8 @@ def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
     guarded.run("why t_db")
     assert "volume takeover t_data" in guarded.out
     assert "volume forget" not in guarded.out
+    assert guarded.out.startswith("t_db is down until you act: t_data is on n1, which is down")
+    assert "2. take the standby on n2 (it loses up to about " in guarded.out
     guarded.copy_state = CopyState.COPYING
     guarded.settle()
     guarded.run("why t_db")

@@ -20,14 +20,16 @@ from meshswarm.cluster.outbound import command
 from meshswarm.cluster.outbound.webhook import post
 from meshswarm.errors import Invalid
 from meshswarm.features.alerts.decide import firing
-from meshswarm.features.alerts.leader import notifier
+from meshswarm.features.alerts.leader import life_signs, notifier
 from meshswarm.ids import NodeId
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.alert import SEALED_RECEIVER
 from meshswarm.model.alert_target import webhook_of, words_of
+from meshswarm.model.backup import BackupPlan
 from meshswarm.model.file import Secret
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import RegisterNode
+from meshswarm.store.topics.backups import PutBackupPlan
 from meshswarm.store.topics.nodes import ForgetNode
 from tests.support.alerts import BUSY, OK, webhook
 from tests.support.managers import OPS_PEER, managers, until
@@ -109,6 +111,74 @@ async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends
             assert 0 == await cluster.command(*asked)
         assert "sesame" not in printed + "".join(capsys.readouterr()) + caplog.text
         assert b"sesame" not in view_of(leader).alert_receivers["chat"].sealed
+
+
+@pytest.fixture
+def quick_signs(monkeypatch):
+    for name in ("LOOK_S", "HEARTBEAT_S", "RETRY_S", "ALONE_S"):
+        monkeypatch.setattr(life_signs, name, 0.02)
+
+
+@pytest.mark.usefixtures("quick_signs")
+async def test_a_manager_without_a_majority_sends_one_alert_and_no_heartbeat(tmp_path):
+    async with webhook() as chat, webhook() as watch, alerting(tmp_path, 2) as (cluster, kill):
+        assert 0 == await cluster.command("alert", "add", "chat", "--webhook", chat.url)
+        assert 0 == await cluster.command("alert", "add", "watch", "--heartbeat", watch.url)
+        await until(lambda: len(watch.bodies) >= 2)
+        left, chat.answer = await cluster.leads(), BUSY
+        (other,) = (one for one in cluster.members if one is not left)
+        await kill(other)
+        await until(lambda: len(chat.bodies) >= 2)
+        heartbeats = len(watch.bodies)
+        await until(lambda: len(chat.bodies) >= 6)
+        chat.answer, refused = OK, len(chat.bodies)
+        await until(lambda: len(chat.bodies) > refused)
+        assert heartbeats == len(watch.bodies)
+        other.start()
+        await until(lambda: chat.bodies[-1]["status"] == "resolved")
+        alert, end = chat.bodies[refused : refused + 2]
+        assert alert == chat.bodies[refused - 1]
+        assert f"FIRING: manager {left.name} finds no majority" in alert["text"]
+        assert f"RESOLVED: manager {left.name} is part of a majority again" in end["text"]
+
+
+@pytest.mark.usefixtures("quick_signs")
+async def test_a_watcher_gets_no_alerts_and_its_failure_is_shown(tmp_path, capsys):
+    async with webhook() as watch, alerting(tmp_path, 1) as (cluster, _):
+        (leader,), watch.answer = cluster.members, BUSY
+        assert 3 == await cluster.command("alert", "add", "watch", "--heartbeat", "no url")
+        assert 0 == await cluster.command("alert", "add", "watch", "--heartbeat", watch.url)
+        assert 3 == await cluster.command("alert", "add", "watch", "--webhook", watch.url)
+        await leader.propose(WORKER)
+        await until(lambda: view_of(leader).alerts and len(watch.bodies) >= 2)
+        assert not view_of(leader).notifications
+        assert 0 == await cluster.command("alert", "status", "-o", "json")
+        assert "not get its heartbeats: the webhook answered 503" in capsys.readouterr().out
+        watch.answer = OK
+        await until(lambda: not view_of(leader).alert_receivers["watch"].test_error)
+        row, before = view_of(leader).alert_receivers["watch"], len(watch.bodies)
+        await until(lambda: len(watch.bodies) > before + 2)
+        assert row == view_of(leader).alert_receivers["watch"]  # heartbeats stay out of the log
+        assert {"alive"} == {body["status"] for body in watch.bodies}
+
+
+@pytest.mark.usefixtures("quick_signs")
+async def test_a_cluster_on_hold_sends_only_tests(tmp_path):
+    async with webhook() as hook, alerting(tmp_path, 1) as (cluster, _):
+        (leader,) = cluster.members
+        assert 0 == await cluster.command("alert", "add", "first", "--command", "true")
+        await leader.propose(WORKER)
+        await until(lambda: view_of(leader).alerts)
+        (key,) = view_of(leader).secrets_keys
+        plan = BackupPlan(repository="/r", repository_id="r", series="s", sealed=b"", key_id=key)
+        await leader.propose(PutBackupPlan(plan=evolve(plan, is_held=True)))
+        assert 0 == await cluster.command("alert", "add", "chat", "--webhook", hook.url)
+        assert 0 == await cluster.command("alert", "add", "watch", "--heartbeat", hook.url)
+        assert 0 == await cluster.command("alert", "test", "chat")
+        assert ["test"] == [body["status"] for body in hook.bodies]
+        (held,) = view_of(leader).backup_plans.values()
+        await leader.propose(PutBackupPlan(plan=evolve(held, is_held=False)))
+        await until(lambda: {"test", "alive", "firing"} == {one["status"] for one in hook.bodies})
 
 
 async def test_a_refused_message_is_reported_and_blocks_no_later_one(tmp_path, capsys, caplog):

@@ -16,6 +16,7 @@ from meshswarm.api.dashboard.models.hosts import (
     hosts_of,
 )
 from meshswarm.api.dashboard.models.idle_jobs import IdleJob, idle_jobs, row_of
+from meshswarm.api.dashboard.models.outage import about_ways
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.survey import Scene, Survey
 from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
@@ -30,10 +31,13 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
+from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
+from meshswarm.model.alert import ON_HOLD
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
 from meshswarm.reports.event_history import Event
+from meshswarm.store.lookups import backups
 
 MANY = 40
 """With more services, the quiet ones are only counted for each stack."""
@@ -124,7 +128,7 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
     jobs = [job for job in jobs if chosen.matches(job.spec.stack, job.spec.name)]
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
-        says=about_quorum(scene.quorum) or answer(scene, hosts),
+        says=about_quorum(scene.quorum) or [*answer(scene, hosts), *_about_backups(survey)],
         is_empty=not survey.listed and not survey.view.jobs,
         chosen=chosen,
         counts=[(one, counts[one]) for one in Condition if counts[one] or one == chosen.show],
@@ -147,6 +151,8 @@ def flag(scene: Scene) -> tuple[Tone, str]:
     for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING):
         if number := scene.survey.counts[condition]:
             return condition.tone, f"{number:,} {condition}"
+    if backups.is_held(scene.survey.view):
+        return Tone.WARN, "on hold"
     down = sum(node.state is NodeState.DOWN for node in scene.survey.view.nodes.values())
     return (Tone.WARN, f"{counted(down, 'host')} down") if down else (Tone.OK, "")
 
@@ -162,6 +168,12 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     of_hosts = about_hosts(hosts, scene.quorum)
     if outage := tell_mass_outage(survey.view):
         of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
+    if stuck := [state.outage for state in survey.listed if state.outage and state.outage.is_total]:
+        alike = [service_link(one.service) for one in stuck if one.state == stuck[0].state]
+        lead = (*listed(alike), " is " if len(alike) == 1 else " are ", Stress(stuck[0].state), ".")
+        ways = ways_out(survey.view, stuck[0]) if len(stuck) == 1 else ()
+        others = found[1:] if len(alike) == survey.counts[Condition.DOWN] else found
+        return [Sentence(Tone.DOWN, lead), *about_ways(ways), *(of_hosts + others)[:2]]
     if found:
         return [evolve(found[0], rest=_the_others(survey)), *(of_hosts + found[1:])[:2]]
     if of_hosts:
@@ -188,6 +200,16 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     return found
 
 
+def _about_backups(survey: Survey) -> list[Sentence]:
+    """Return a sentence if the cluster is on hold, or else on the first trouble of its backups."""
+    if backups.is_held(survey.view):
+        return [Sentence(Tone.WARN, (as_sentence(ON_HOLD),), as_sentence(backups.RESUME))]
+    return [
+        Sentence(Tone.WARN, (as_sentence(one.text, [one.subject]),), f"`{one.command}`")
+        for one in backups.troubles(survey.view, survey.at_ms)
+    ][:1]
+
+
 def _about_services(survey: Survey, condition: Condition) -> Sentence:
     states = [state for state in survey.listed if state.condition is condition]
     first = states[0]
@@ -205,6 +227,8 @@ def _about_services(survey: Survey, condition: Condition) -> Sentence:
 
 def predicate(state: ServiceState) -> tuple[Part, ...]:
     """Return the words that follow the name of a service in trouble."""
+    if state.outage is not None:
+        return " is ", Stress(state.outage.state), "."
     if state.condition is Condition.DOWN:
         return " has been ", Stress("down"), " for ", Age(state.since_ms), "."
     if state.condition is Condition.SHORT:

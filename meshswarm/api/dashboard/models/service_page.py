@@ -6,6 +6,7 @@ from attrs import evolve, frozen
 
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
+from meshswarm.api.dashboard.models.outage import about_ways, way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.replicas import Replica, explanation
 from meshswarm.api.dashboard.models.services import (
@@ -29,6 +30,7 @@ from meshswarm.api.dashboard.models.words import (
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.sets import copies_in_lines
+from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import summary_of
 from meshswarm.control.rollouts.turns import policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
@@ -114,10 +116,15 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     limits, count = service.spec.task.limits, state.desired
     series = scene.usage.services.get(service.id, ())
     curves = curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes)
+    says, buttons = [*_says(view, state, replicas, now_ms)], _buttons(view, state)
+    if state.outage is not None:
+        ways = ways_out(view, state.outage)
+        says[2:2] = about_ways(ways)  # after the answer and its cause
+        buttons[:0] = way_buttons(view, state.outage, ways)
     return ServicePage(
         state=state,
-        says=about_quorum(scene.quorum) or [*_says(view, state, replicas, now_ms)],
-        buttons=_buttons(view, state),
+        says=about_quorum(scene.quorum) or says,
+        buttons=buttons,
         progress=_progress(view, service, replicas),
         rows=[
             _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)

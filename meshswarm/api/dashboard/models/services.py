@@ -11,6 +11,7 @@ from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_butto
 from meshswarm.api.dashboard.models.replicas import Replica, explanation, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
+from meshswarm.control.explain.outages import Outage, outage_of
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.ids import NodeId
 from meshswarm.model.job import RunPhase
@@ -79,6 +80,7 @@ class ServiceState:
     reason: Reason = Reason.NONE
     detail: str = ""
     button: Button | None = None
+    outage: Outage | None = None
     tiles: Mapping[NodeId, Sequence[Tile]]
     hosts: Mapping[str, int]
     """The number of live tasks on each host that is up, in the order of the names."""
@@ -144,6 +146,15 @@ def _of_a_service(
     rollout = view.rollouts.get(service.id)
     rollout = rollout if rollout and rollout.is_under_way else None
     troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
+    if state.serving < state.desired and (outage := outage_of(view, service)):
+        return evolve(
+            state,
+            condition=Condition.SHORT if state.serving else Condition.DOWN,
+            since_ms=outage.since_ms,
+            cause="Restore under way" if outage.is_restoring else "Waits for you",
+            detail=outage.cause,
+            outage=outage,
+        )
     if missing := [replica for replica in troubled if not replica.serves]:
         times = [replica.since_ms for replica in missing]
         condition = Condition.SHORT if state.serving else Condition.DOWN
@@ -179,8 +190,8 @@ def _with_cause(
     name, stack = service.spec.name, service.spec.stack
     is_new = rollout is not None and replica.task and replica.task.revision == rollout.revision
     is_stuck = replica.reason in (Reason.NODE_DOWN, Reason.NO_SUITABLE_NODE)
-    if is_stuck and (forget := forget_button(view, service, replica.slot.number)):
-        button = forget
+    if is_stuck and forget_button(view, service, replica.slot.number):
+        button = None  # the data returns with its host, or with a standby
     elif replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
         button = None  # only the host can help
     elif is_new and (back := way_back(view, service)):

@@ -1,4 +1,4 @@
-"""Find the troubles of nodes, services, jobs, certificates and volume sets in a view.
+"""Find the troubles of nodes, services, jobs, certificates, volume sets and backups in a view.
 
 An alert that fires ends only once its subject works again, not as soon as a repair begins. So some
 conditions also read the stored alerts.
@@ -9,11 +9,15 @@ from datetime import UTC, datetime
 
 from attrs import evolve
 
+from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import findings
+from meshswarm.control.explain.ways_out import ways_out
+from meshswarm.control.explain.why import needs_nothing
 from meshswarm.control.nodes.mass_outage import is_held
 from meshswarm.control.rollouts.turns import began_ms
 from meshswarm.control.services.crash_loops import failures, last_failure, ran_ms
 from meshswarm.control.services.restart import end_of, stays_down
+from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.entry.routing import route, sources_of, wanted_names
 from meshswarm.model.alert import Alert, AlertKind, alert_key
@@ -25,6 +29,8 @@ from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume_set import CopyState
+from meshswarm.store.handlers.alerts import MAX_TEXT
+from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.jobs import has_failed, last_result
 from meshswarm.store.view import View
 
@@ -43,6 +49,13 @@ ORDER_FAILURES = 3
 LAST_PART = 6
 """A certificate expires soon in the last sixth of its life. Its renewal was due long before."""
 
+_OF_BACKUPS = {
+    "failed": AlertKind.BACKUP_FAILED,
+    "old": AlertKind.BACKUP_OLD,
+    "shrunk": AlertKind.BACKUP_SHRUNK,
+    "drill": AlertKind.DRILL_FAILED,
+}
+
 _BROKEN = (TaskState.FAILED, TaskState.REJECTED)
 
 
@@ -52,6 +65,8 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
         yield from _of_node(view, node, now_ms)
     yield from _of_certificates(view, now_ms)
     yield from _of_sets(view, now_ms)
+    yield from _of_outages(view)
+    yield from _of_backups(view, now_ms)
     for job in view.jobs.values():
         run = last_result(view, job)
         if run is not None and run.phase is RunPhase.FAILED:
@@ -157,6 +172,31 @@ def _of_sets(view: View, now_ms: int) -> Iterator[Alert]:
             alert = _alert(one.alert, one.volume, str(one), one.since_ms or now_ms)
             is_event = one.alert in (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS)
             yield evolve(alert, occurrence=f"{one.since_ms} {one.command}" if is_event else "")
+
+
+def _of_outages(view: View) -> Iterator[Alert]:
+    """Yield the stored alerts of services that are not back yet, and then the present ones."""
+    for row in (one for one in view.alerts.values() if one.kind is AlertKind.SERVICE_DOWN):
+        service = view.service_named(row.subject)
+        slots = slots_wanted(view, service) if service else ()
+        if service and not all(needs_nothing(view, service, slot) for slot in slots):
+            yield row
+    for outage in outages(view):
+        message, joint = str(outage), ". You can "
+        for way in ways_out(view, outage):
+            # A command that is cut off could do something else. Only `why` names the empty start.
+            if way.kind != "empty" and len(longer := f"{message}{joint}{way}") <= MAX_TEXT:
+                message, joint = longer, "; or "
+        alert = _alert(AlertKind.SERVICE_DOWN, outage.service, message, outage.since_ms)
+        yield evolve(alert, occurrence="down" if outage.is_total else "short")
+
+
+def _of_backups(view: View, now_ms: int) -> Iterator[Alert]:
+    for row in backups.restores_under_way(view):
+        if row.is_drill:
+            yield from _stored(view, AlertKind.DRILL_FAILED, row.title)
+    for one in backups.troubles(view, now_ms):
+        yield _alert(_OF_BACKUPS[one.kind], one.subject, one.text, now_ms)
 
 
 def _of_rollout(view: View, name: str, rollout: Rollout | None, now_ms: int) -> Iterator[Alert]:

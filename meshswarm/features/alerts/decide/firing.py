@@ -2,28 +2,16 @@
 
 from attrs import evolve
 
+from meshswarm.control.explain import outages
 from meshswarm.features.alerts.decide.causes import Causes
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.model.alert import LATER_KINDS, Alert, AlertKind
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, managers_know
 from meshswarm.store.view import Table, View
 
-TABLES = (
-    Table.NODES,
-    Table.SERVICES,
-    Table.REVISIONS,
-    Table.TASKS,
-    Table.ROLLOUTS,
-    Table.RUNS,
-    Table.JOBS,
-    Table.HELD_VOLUMES,
-    Table.ALERTS,
-    Table.HTTP_ENTRIES,
-    Table.CERTIFICATES,
-    Table.NETWORKS,
-    Table.VOLUME_SETS,
-)
+TABLES = (*outages.TABLES, Table.ROLLOUTS, Table.ALERTS, Table.HTTP_ENTRIES, Table.CERTIFICATES)
 """The tables that `firing` reads."""
 
 GATHER_MS = 10_000
@@ -50,6 +38,8 @@ def firing(view: View, now_ms: int) -> list[Alert]:
 
 def alert_changes(view: View, now_ms: int) -> list[ChangeAlerts]:
     """Return the commands that make the stored alerts equal to the present ones."""
+    if is_held(view):
+        return []  # the troubles of a restore would be sent when the hold ends
     present = firing(view, now_ms)
     if not managers_know(view, WITH_CERTIFICATE_ALERTS):
         present = [one for one in present if one.kind not in LATER_KINDS]

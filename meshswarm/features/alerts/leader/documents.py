@@ -9,7 +9,8 @@ from attrs import evolve
 from meshswarm.features.alerts.leader import chats
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.wording import count
-from meshswarm.model.alert import AlertChange, AlertKind, Notification
+from meshswarm.ids import digest_id
+from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification
 from meshswarm.model.alert_target import Payload
 
 MAX_LINES = 10
@@ -29,6 +30,12 @@ _HINTS = {
     AlertKind.WRITES_LOST: "meshswarm events --since 1h",
     AlertKind.STANDBY_MISSING: "meshswarm node ls",
     AlertKind.STANDBY_BEHIND: "meshswarm volume ls",
+    AlertKind.SERVICE_DOWN: "meshswarm why {}",
+    AlertKind.NO_MAJORITY: "meshswarm cluster status",
+    AlertKind.BACKUP_FAILED: "meshswarm backup run",
+    AlertKind.BACKUP_OLD: "meshswarm backup run",
+    AlertKind.BACKUP_SHRUNK: "meshswarm doctor",
+    AlertKind.DRILL_FAILED: "meshswarm backup drill",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is no longer lost",
@@ -43,6 +50,12 @@ _ENDS = {
     AlertKind.WRITES_LOST: "the takeover of {} is past; its lost writes were not merged",
     AlertKind.STANDBY_MISSING: "volume {} no longer lacks a standby",
     AlertKind.STANDBY_BEHIND: "the standby of {} is no longer behind",
+    AlertKind.SERVICE_DOWN: "{} no longer waits for you",
+    AlertKind.NO_MAJORITY: "manager {} is part of a majority again",
+    AlertKind.BACKUP_FAILED: "backups no longer fail",
+    AlertKind.BACKUP_OLD: "no backup is overdue any more",
+    AlertKind.BACKUP_SHRUNK: "{} has its size again, or its size was accepted",
+    AlertKind.DRILL_FAILED: "the drill of {} no longer fails",
 }
 
 
@@ -69,8 +82,31 @@ def refusal_json(cluster: str, row: Notification, error: str, payload: Payload) 
 def check_json(cluster: str, receiver: str, test_id: str, payload: Payload = Payload.JSON) -> bytes:
     """Return the message of `meshswarm alert test`."""
     line = f"[{cluster}] TEST: alerts reach the receiver {receiver}"
-    row = Notification(id=test_id, receiver=receiver, number=0, created_at_ms=0, not_before_ms=0)
-    return _body(cluster, row, "test", [line], payload)
+    return _body(cluster, _unqueued(test_id, receiver), "test", [line], payload)
+
+
+def heartbeat_json(cluster: str, receiver: str, at_ms: int, payload: Payload) -> bytes:
+    """Return the message that tells an outside watcher that the cluster lives."""
+    row = _unqueued(digest_id("heartbeat", receiver, at_ms), receiver)
+    return _body(cluster, row, "alive", [f"[{cluster}] ALIVE: the cluster has a leader"], payload)
+
+
+def majority_json(
+    cluster: str, receiver: str, manager: str, since_ms: int, end_ms: int | None, payload: Payload
+) -> bytes:
+    """Return the alert of a manager without a leader; with `end_ms`, the end of that alert."""
+    message = (
+        f"manager {manager} finds no majority of the managers. Unless the others have one, lost "
+        "tasks are not replaced and no further alert is sent: start the missing managers"
+    )
+    alert = Alert(kind=AlertKind.NO_MAJORITY, subject=manager, message=message, since_ms=since_ms)
+    change = AlertChange(alert=alert, at_ms=end_ms or since_ms, is_over=end_ms is not None)
+    row = _unqueued(digest_id("majority", receiver, manager, since_ms, end_ms or 0), receiver)
+    return notification_json(cluster, evolve(row, changes=(change,)), payload)
+
+
+def _unqueued(id_: str, receiver: str) -> Notification:
+    return Notification(id=id_, receiver=receiver, number=0, created_at_ms=0, not_before_ms=0)
 
 
 def _count(row: Notification) -> int:

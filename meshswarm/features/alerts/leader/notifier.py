@@ -15,10 +15,12 @@ from meshswarm.cluster.outbound import command
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes
 from meshswarm.features.alerts.leader.documents import check_json, notification_json, refusal_json
+from meshswarm.features.alerts.leader.life_signs import LifeSigns
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Notification, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import RecordDelivery
 from meshswarm.store.view import Table, View
 
@@ -50,11 +52,13 @@ class Notifier:
         self._driver, self._feed = manager.driver, manager.driver.feed
         self._proposals, self._encryption = manager.proposals, manager.encryption
         self._cluster = cluster_name
+        self._life_signs = LifeSigns(manager, cluster_name, self._send)
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as parts:
             parts.create_task(self._watch_conditions(), name="alert conditions")
+            parts.create_task(self._life_signs.run(), name="life signs")
             await self._watch_queues(parts)
 
     @property
@@ -114,7 +118,7 @@ class Notifier:
         if receiver is not None and receiver.test_id != receiver.tested_id:
             return receiver.test_id
         is_due = bool(queue) and queue[0].not_before_ms <= self._proposals.log_time_ms()
-        return queue[0].id if is_due else None
+        return queue[0].id if is_due and not is_held(view) else None
 
     async def _deliver(self, name: str) -> None:
         """Make one attempt, and record its result."""

@@ -1,0 +1,66 @@
+"""Judge whether services wait for a person, and whether their data has a backup. Pure."""
+
+from collections.abc import Iterable, Iterator
+
+from meshswarm.cli.doctor.finding import Finding, error, ok, warning
+from meshswarm.control.explain.outages import Outage
+from meshswarm.control.explain.ways_out import ways_out
+from meshswarm.formats.wording import listed
+from meshswarm.model.alert import ON_HOLD
+from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.view import View
+
+ENABLE = "meshswarm backup enable REPOSITORY"
+
+
+def check_outages(view: View, found: Iterable[Outage]) -> Iterator[Finding]:
+    """Yield an error for each outage. Its hint is never the command that gives the data up."""
+    for outage in found:
+        ways = ways_out(view, outage)
+        steps = f". You can {'; or '.join(way.text for way in ways)}" if ways else ""
+        commands = (way.command for way in ways if way.command and way.kind != "empty")
+        hint = next(commands, f"meshswarm why {outage.service}")
+        yield error("data" if outage.data else "services", f"{outage}{steps}", hint=hint)
+
+
+def check_backups(view: View, now_ms: int) -> Iterator[Finding]:
+    """Judge the backups in the repository and on nodes, and name the data that has none."""
+    plan, unsaved = backups.plan_of(view), backups.unsaved(view)
+    if backups.is_held(view):
+        yield warning("backup", ON_HOLD, hint=backups.RESUME)
+    elif plan is not None and not plan.is_enabled:
+        yield warning("backup", "backups are disabled, so no new ones are made", hint=ENABLE)
+    for one in backups.troubles(view, now_ms):
+        yield warning("backup", one.text, hint=one.command)
+    hint, bare = "meshswarm backup run" if plan else ENABLE, unsaved
+    for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
+        spec = job.spec.service.backup
+        if spec is not None and (job.spec.schedule or spec.to):
+            own = [one for one in unsaved if spec.node in (None, one.node)]
+            yield from _check_keeper(view, spec, own, hint)
+            if job.spec.schedule and not job.is_paused:  # a dump stands for its service's data
+                saved = {d for d in own if d.name == spec.volume or spec.service in d.services}
+                bare = [one for one in bare if one not in saved]
+    if names := sorted({one.name for one in bare}):
+        verb = "has" if len(names) == 1 else "have"
+        yield warning("backup", f"{listed(names, most=5)} {verb} no backup", hint=hint)
+    if last := next((row for row in backups.newest_first(view) if row.is_whole), None):
+        at = backups.time_of(view, last.started_at_ms)
+        yield ok("backup", f"the last whole backup is that of {at}")
+
+
+def _check_keeper(
+    view: View, spec: BackupSpec, unsaved: list[backups.Data], hint: str
+) -> Iterator[Finding]:
+    """Judge the node that keeps the backups of a volume."""
+    said, keeper = f"the backups of {spec.volume} go to", view.node_named(spec.to or "")
+    homes = [one.node for one in unsaved if one.name == spec.volume and one.node]
+    if spec.to is not None and (keeper is None or is_lost(view, keeper.id)):
+        state = "is down" if keeper else "is not a node of the cluster"
+        what = f"{said} {spec.to}, which {state}; name another node under `to`"
+        yield warning("backup", what, hint="meshswarm node ls")
+    elif homes and spec.to in (None, *homes):
+        what = f"{said} {spec.to or homes[0]}, which has the data too, so both are lost together"
+        yield warning("backup", what, hint=hint)

@@ -1,0 +1,139 @@
+"""List the ways out of an outage in the order of their harm: wait, standby, backup, empty start."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Literal
+
+from attrs import frozen
+
+from meshswarm.control.explain.outages import Outage
+from meshswarm.control.standby.takeovers import best_offer
+from meshswarm.control.volumes.homes import forget_command
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.formats.wording import listed, span
+from meshswarm.model.backup import Backup
+from meshswarm.model.job import RunPhase
+from meshswarm.model.volume_set import CopyState
+from meshswarm.store.handlers.restored import GONE
+from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.set_prospects import prospect_of
+from meshswarm.store.lookups.volume_sets import set_among
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+
+@frozen
+class Way:
+    """A step that ends an outage, with its harm."""
+
+    kind: Literal["wait", "standby", "backup", "volume_backup", "empty"]
+    step: str
+    harm: str = "nothing is lost"
+    command: str = ""
+    subject: str = ""
+    """The volume that a standby takes over, or the service that a backup restores."""
+
+    @property
+    def text(self) -> str:
+        """Return the step with its harm."""
+        return f"{self.step} ({self.harm})"
+
+    def __str__(self) -> str:
+        return f"{self.text}: {self.command}" if self.command else self.text
+
+
+def ways_out(view: View, outage: Outage) -> list[Way]:
+    """Return the steps that the cluster would accept now, the most harmless first."""
+    if outage.is_restoring:
+        return []
+    ways = list(_waiting(view, outage))
+    if not outage.data:
+        return [*ways, Way("wait", "add a node that fits, or change the service's placement")]
+    forget = forget_command(view, outage.data, (outage.node_id,))
+    row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
+    if row is not None:
+        if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
+            volume, lacks_ms = min(row.volumes), best[1].lacks_ms
+            amount = "an unknown amount" if lacks_ms is None else f"up to about {span(lacks_ms)}"
+            step = f"take the standby on {name_of(view, best[0])}"
+            command = f"meshswarm volume takeover {volume}"
+            return [*ways, Way("standby", step, f"it loses {amount} of writes", command, volume)]
+        for one in row.standbys:
+            if one.state is not CopyState.COPYING and one.node_id in view.nodes:
+                step = f"bring the standby on {name_of(view, one.node_id)} back"
+                ways.append(Way("wait", step, "it lacks the last writes"))
+        forget = prospect_of(view, row).command
+    restores = [*_from_repository(view, outage)]
+    restores += _from_nodes(view, outage) if row is None else ()
+    harm = f"this gives up {listed(outage.data, most=3)}"
+    harm += "" if restores or row else ", and no backup is known"
+    return [*ways, *restores, Way("empty", "start empty", harm, forget)]
+
+
+def tell_outage(view: View, outage: Outage | None) -> list[str]:
+    """Return the outage as a sentence, and each way out with a number and its command."""
+    if outage is None:
+        return []
+    lines = [str(outage)]
+    for number, way in enumerate(ways_out(view, outage), 1):
+        lines.append(f"  {number}. {way.text}")
+        lines += [f"     {way.command}"] if way.command else []
+    return lines
+
+
+def _waiting(view: View, outage: Outage) -> Iterator[Way]:
+    node = view.nodes.get(outage.node_id)
+    if node is not None and not is_lost(view, node.id):
+        yield Way("wait", f"put the data back on {node.name}")
+    elif node is not None and node.message != GONE:
+        yield Way("wait", f"wait for {node.name}, or start it")
+
+
+def _from_repository(view: View, outage: Outage) -> Iterator[Way]:
+    """Yield a restore for each service that mounts the data. Tied services wait for each other."""
+    owned: dict[str, list[backups.Data]] = {}
+    for one in backups.data_in(view) if view.backups else ():
+        if one.node_id == outage.node_id and one.name in outage.data and one.services:
+            owner = outage.service if outage.service in one.services else one.services[0]
+            owned.setdefault(owner, []).append(one)
+    for owner, data in owned.items():
+        backup = backups.backup_of(view, owner)
+        if backup is not None and (harm := _harm_of(view, backup, owner, data)):
+            step = f"restore the backup of {backups.time_of(view, backup.started_at_ms)}"
+            step += "" if owner == outage.service else f" for {owner}"
+            yield Way("backup", step, harm, f"meshswarm backup restore {owner}", owner)
+
+
+def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -> str:
+    """Return what a restore loses; empty if the backup brings none of this data back."""
+    specs = (job.spec.service.backup for job in view.jobs.values())
+    rebuilt = {name for one in specs if one and one.service == owner for name in one.rebuilds}
+    parts = {one.name: backups.part_for(backup, one) for one in data if one.name not in rebuilt}
+    lacking = [name for name, part in parts.items() if part is None]
+    harm = "later writes are lost"
+    if lacking:
+        harm += f", and it lacks {listed(lacking, most=3)}"
+    if shrunk := [name for name, part in parts.items() if part and part.has_shrunk]:
+        harm += f"; it has nearly nothing of {listed(shrunk, most=3)}, and --at takes an older one"
+    return harm if len(lacking) < len(data) else ""
+
+
+def _from_nodes(view: View, outage: Outage) -> Iterator[Way]:
+    """Yield a restore for each volume whose scheduled backup is on a node that is up."""
+    for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
+        spec = job.spec.service.backup
+        if spec is None or spec.volume not in outage.data:
+            continue
+        for run in reversed(view.runs_of(job.id)):
+            name, _, place = run.message.partition(" is kept on ")
+            keeper = view.node_named(place)
+            if run.phase is RunPhase.COMPLETE and keeper and not is_lost(view, keeper.id):
+                at = datetime.fromtimestamp(run.started_at_ms // 1_000, UTC)
+                onto = place if is_lost(view, outage.node_id) else name_of(view, outage.node_id)
+                yield Way(
+                    "volume_backup",
+                    f"restore {spec.volume} from the backup of {at:%Y-%m-%d %H:%M} UTC",
+                    "later writes are lost",
+                    f"meshswarm volume restore {spec.volume} {name} --node {onto}",
+                )
+                break
