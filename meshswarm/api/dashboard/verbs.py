@@ -81,6 +81,9 @@ VERBS: Mapping[str, Verb] = {
     ),
     "node-pause": Verb("node pause {node}", "{node} takes no new tasks.", _ADMIN, waits=False),
     "node-activate": Verb("node activate {node}", "{node} takes tasks again.", _ADMIN, waits=False),
+    "backup-restore": Verb(
+        "backup restore {service} --yes", "The restore of {service} has begun.", _ADMIN
+    ),
     "volume-takeover": Verb("volume takeover {volume} --yes", "The standby takes {volume} over."),
     "volume-forget": Verb(
         "volume forget {volumes} --node {node}",

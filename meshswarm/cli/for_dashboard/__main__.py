@@ -20,6 +20,7 @@ from typing import Any
 import typer
 
 from meshswarm.actions.events import Event, Notice, info
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.main import app
 from meshswarm.cli.terminal.options import Options
 from meshswarm.client import LIMITS, Client
@@ -80,6 +81,12 @@ def _limit(order: dict[str, Any]) -> None:
 
 def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     options = Options(connect=partial(_connect, order), on_notice=_send_notice)
+    match order.get("arguments"):
+        case ["backup", "restore" as verb, name, *_] | ["volume", "takeover" as verb, name, *_]:
+            from meshswarm.cli.for_dashboard.ways_out import restore, take_over
+
+            ask(options, partial(restore if verb == "restore" else take_over, name=name))
+            return
     if order["work"] == "command":
         try:
             code = app(order["arguments"], "meshswarm", standalone_mode=False, obj=options)

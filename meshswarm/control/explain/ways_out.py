@@ -101,6 +101,8 @@ def _from_repository(view: View, outage: Outage) -> Iterator[Way]:
         if backup is not None and (harm := _harm_of(view, backup, owner, data)):
             step = f"restore the backup of {backups.time_of(view, backup.started_at_ms)}"
             step += "" if owner == outage.service else f" for {owner}"
+            if not is_lost(view, outage.node_id):
+                harm += f"; any other data of {owner} is replaced too, in all replicas"
             yield Way("backup", step, harm, f"meshswarm backup restore {owner}", owner)
 
 

@@ -93,6 +93,14 @@ async def test_bad_requests_are_refused_in_words(tmp_path, path, body, status, w
     assert words in answer.json()["message"]
 
 
+@pytest.mark.slow
+async def test_the_button_of_an_outdated_page_restores_nothing(tmp_path):
+    async with as_client(tmp_path, Access(role=AccessRole.ADMIN)) as (manager, _, http):
+        await manager.propose(idle_service("web"))
+        answer = await http.post("/ui/do/backup-restore", data=FIELDS)
+    assert "web does not wait for you any more" in answer.json()["message"]
+
+
 async def test_a_viewer_changes_nothing(tmp_path):
     async with as_client(tmp_path, Access(role=AccessRole.VIEW)) as (_, _, http):
         others = ("deploy", "deploy/plan", "terminal/t", "terminal/t/key")

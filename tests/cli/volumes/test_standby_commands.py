@@ -1,10 +1,12 @@
 """The commands for volumes with a standby, and what such volumes mean for their nodes."""
 
+import asyncio
 import io
 
 import pytest
 
 from meshswarm.actions.standby import copies
+from meshswarm.cli.for_dashboard.ways_out import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import kept_nodes
 from meshswarm.mesh.requests import Chunk
@@ -91,6 +93,13 @@ def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
         terminal.isatty = lambda: True
         monkeypatch.setattr("sys.stdin", terminal)
         assert (code, owner) == (guarded.run("volume takeover t_data"), guarded.owner)
+
+
+def test_the_dashboard_lets_the_standby_take_over(guarded):
+    lose_owner_beyond_max_loss(guarded)
+    asyncio.run(take_over(guarded, "t_data"))
+    guarded.settle()
+    assert "n2" == guarded.owner
 
 
 def test_snapshots_are_created_restored_and_removed(guarded):

@@ -94,6 +94,10 @@ def test_every_front_end_begins_with_the_outage_and_none_advises_the_empty_start
     assert "shop_db is down until you act." == str(first.says[0]) == str(page.says[0])
     assert first.rows[0].button is None
     assert not any(one.is_advised for one in page.buttons)
+    restore, empty = page.buttons[:2]
+    assert "Restore the backup of 2030-01-31 04:00 UTC? Later writes are lost." == restore.asks
+    assert "meshswarm backup restore shop_db --yes" == restore.command
+    assert "Start without its data" == empty.label
 
 
 @pytest.mark.parametrize(
@@ -132,6 +136,7 @@ def test_data_that_is_gone_from_its_node_is_an_outage():
     assert ["shop_data is gone from a"] == [one.cause for one in outages(view)]
     assert "meshswarm why shop_db" == next(check_outages(view, outages(view))).hint
     assert ["wait", "backup", "empty"] == [one.kind for one in ways(backed_up(view))]
+    assert "replaced too, in all replicas" in ways(backed_up(view))[1].harm
 
 
 def test_a_backup_is_offered_only_for_what_it_holds():
