@@ -34,9 +34,14 @@ def check(path: Path, transfer_id: str) -> None:
         raise Conflict(f"the restored data in {staged} is gone")
     if any(path.resolve() in one.parents for one in _mount_points()):
         raise Conflict(f"another file system is mounted below {path}", hint="unmount it first")
-    if _stays(path) and not (path.is_dir() and staged.is_dir()):
+    if not _stays(path):
+        return
+    if not (path.is_dir() and staged.is_dir()):
         raise Conflict(f"{path} is a link or a mount, but not a folder", hint="remove it first")
-    if _stays(path) and folders.size_of(path) > shutil.disk_usage(path.parent).free:
+    present_bytes = folders.size_of(path)
+    if folders.size_of(staged) > present_bytes + shutil.disk_usage(path).free:
+        raise Conflict(f"{path} has no room for the restored data")
+    if present_bytes > shutil.disk_usage(path.parent).free:
         raise Conflict(f"{path.parent} has no room to keep the present data of {path} aside")
 
 

@@ -77,8 +77,19 @@ async def snapshots(restic: Restic) -> list[Snapshot]:
     return [snapshot_of(one["id"], one["tags"]) for one in listed or ()]
 
 
+def require_outside(restic: Restic, path: Path) -> None:
+    """Refuse a path whose backup would save the repository, and whose restore would replace it."""
+    url = restic.repository.url.removeprefix("local:")
+    if url.startswith("/") and Path(url).resolve().is_relative_to(path.resolve()):
+        raise Conflict(
+            f"{path} contains the repository {url}",
+            hint="move the repository, or exclude this path from backups",
+        )
+
+
 async def save_path(restic: Restic, part: Part, tags: Sequence[str], path: Path) -> Part:
     """Make a snapshot whose only entry is this file or folder, with its owner and mode."""
+    await asyncio.to_thread(require_outside, restic, path)
     arguments = (*_saving(part, tags), "--", path.name)
     return _saved(part, await restic.output(*arguments, cwd=path.parent))
 
@@ -90,10 +101,12 @@ async def save_stream(
     arguments = (*_saving(part, tags), "--stdin", f"--stdin-filename={name}")
     async with restic.running(*arguments, has_input=True) as process:
         assert process.stdin is not None
-        with suppress(ConnectionError):  # restic has failed, and says why
-            async for piece in pieces:
+        async for piece in pieces:
+            try:
                 process.stdin.write(piece)
                 await process.stdin.drain()
+            except ConnectionError:  # restic has failed, and says why
+                break
         process.stdin.close()
         output = await output_of(process)
     return _saved(part, output)

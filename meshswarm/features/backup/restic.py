@@ -32,6 +32,9 @@ OLDEST = (0, 14)
 RETRY_S = 45.0
 """How long restic may repeat one failing request. Newer versions would go on for 15 minutes."""
 
+STALL_S, STALL_BYTES = 600.0, 64 << 10
+"""restic hangs if it reads and writes less than this in that time. Old versions wait forever."""
+
 STOP_S = 5.0
 """How long an interrupted restic may take to remove its lock."""
 
@@ -44,11 +47,14 @@ INCOMPLETE = 3
 
 _PASSED_ON = re.compile(r"PATH|HOME|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
 _RETRY = re.compile(r"(.*) returned error, retrying after [^:]*: (.*)")
-_VANISHED = re.compile(r'no such file or directory|"Err":2\b')
+_VANISHED = re.compile(r"no such file or directory$", re.IGNORECASE)
+_UNEXPLAINED = re.compile(r"error at (.*): it cannot be read")
+_REFUSED = re.compile(r"access key id|request signature|access denied", re.IGNORECASE)
 _ABSENT = re.compile(r"does not exist|no such file|NoSuchBucket", re.IGNORECASE)
 _DAMAGE = re.compile(
     r"ciphertext verification|invalid data returned|wrong data returned|not found in (index|repo)"
     r"|StreamPack|Unknown blob|Unexpected content|Load\(<data/.*(EOF|not exist|no such file)"
+    r"|file is too short"
 )
 
 _SSH = "ssh -oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15 -oLogLevel=ERROR"
@@ -92,18 +98,23 @@ class Restic:
         restic ends with a block that fails, and with this process.
         """
         with ExitStack() as files:
-            process = await self._start(files, arguments, cwd, PIPE if has_input else DEVNULL)
-            errors, failure = _Errors(), None
+            errors, failure = _Errors(cwd or Path("/")), None
+            ssh_log = files.enter_context(in_memory(b""))  # restic can lose ssh's last words
+            arguments = (*self._options(files, ssh_log), *arguments)
+            process = await self._start(arguments, cwd, PIPE if has_input else DEVNULL)
             try:
                 async with asyncio.TaskGroup() as group:
                     reading = group.create_task(errors.follow(process), name="restic's errors")
+                    watching = group.create_task(errors.watch(process), name="restic's progress")
                     try:
                         yield process
                         await process.wait()
                     except (MeshswarmError, OSError) as error:  # the group would wrap the error
                         failure = error
                         reading.cancel()
+                    watching.cancel()
             finally:
+                errors.of_ssh = ssh_log.read_text(errors="replace").strip().rpartition("\n")[2]
                 self.last_words = errors.quote
                 await _stop(process)
         if failure is not None:
@@ -112,7 +123,7 @@ class Restic:
             raise errors.failure(shown(self.repository.url), process.returncode)
 
     async def _start(
-        self, files: ExitStack, arguments: tuple[str, ...], cwd: Path | None, stdin: int
+        self, arguments: tuple[str, ...], cwd: Path | None, stdin: int
     ) -> asyncio.subprocess.Process:
         if (program := shutil.which("restic")) is None:
             raise Conflict("the program restic is missing", hint="install the package restic there")
@@ -120,7 +131,7 @@ class Restic:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             return await asyncio.create_subprocess_exec(
                 *("setpriv", "--pdeathsig", "INT", "nice", program),
-                *(*self._options(files), *arguments),
+                *arguments,
                 stdin=stdin,
                 stdout=PIPE,
                 stderr=PIPE,
@@ -145,13 +156,13 @@ class Restic:
             "TMPDIR": str(folder),
         }
 
-    def _options(self, files: ExitStack) -> Iterator[str]:
+    def _options(self, files: ExitStack, ssh_log: Path) -> Iterator[str]:
         repository = self.repository
         if repository.ca_certificate:
             yield f"--cacert={files.enter_context(in_memory(repository.ca_certificate))}"
         if kind_of(repository.url) != "sftp":
             return
-        words = [_SSH]
+        words = [_SSH, f"-E{ssh_log}"]
         if repository.ssh_key:
             key = files.enter_context(in_memory(repository.ssh_key))
             hosts = files.enter_context(in_memory(self.known_hosts))
@@ -164,7 +175,10 @@ class Restic:
 class _Errors:
     """The last lines of restic's standard error."""
 
-    def __init__(self) -> None:
+    def __init__(self, cwd: Path) -> None:
+        self._cwd, self._began_ns = cwd, time.time_ns()
+        self._has_stalled = False
+        self.of_ssh = ""
         self._lines: deque[str] = deque(maxlen=100)
         self._retried: dict[str, float] = {}
         self._cause = ""
@@ -178,13 +192,34 @@ class _Errors:
         while piece := await process.stderr.read(PIECE_BYTES):
             *lines, rest = (rest[-PIECE_BYTES:] + piece).split(b"\n")
             for line in filter(None, (plain_line(one.decode(errors="replace")) for one in lines)):
+                if line.startswith(('{"message_type":"error"', "error:")):
+                    if await asyncio.to_thread(self._has_vanished, _message(line)):
+                        continue
+                    self.has_unread = True
                 if self._is_hopeless(line):
                     with suppress(ProcessLookupError):
                         process.send_signal(signal.SIGINT)
 
+    async def watch(self, process: asyncio.subprocess.Process) -> None:
+        """Kill restic when it makes no progress."""
+        before = 0
+        with suppress(OSError):  # restic has ended, or the kernel does not count its bytes
+            while not self._has_stalled:
+                await asyncio.sleep(STALL_S)
+                counts = await asyncio.to_thread(Path(f"/proc/{process.pid}/io").read_text)
+                moved = sum(map(int, re.findall(r"[rw]char: (\d+)", counts)))
+                self._has_stalled, before = moved - before < STALL_BYTES, moved
+            os.killpg(process.pid, signal.SIGKILL)
+
+    def _has_vanished(self, message: str) -> bool:
+        if (found := _UNEXPLAINED.fullmatch(message)) is None:
+            return bool(_VANISHED.search(message))
+        try:  # old versions give no reason, and a journal may exist again by now
+            return (self._cwd / found[1]).lstat().st_ctime_ns > self._began_ns
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+
     def _is_hopeless(self, line: str) -> bool:
-        is_about_file = line.startswith(('{"message_type":"error"', "error:"))
-        self.has_unread |= is_about_file and not _VANISHED.search(line)
         self._lines.append(line)
         if (retry := _RETRY.match(line)) is None:
             return False
@@ -196,16 +231,31 @@ class _Errors:
     @property
     def quote(self) -> str:
         """Return the line that says best what went wrong."""
+        if self.of_ssh:
+            return plain_line(self.of_ssh)[:QUOTED]
         lines = [_message(one) for one in self._lines if not _RETRY.match(one)]
         lines = [one for one in lines if "context canceled" not in one]
         marks = ("subprocess ssh:", "ignoring error", "error", "Fatal:")
-        best = (one for mark in marks for one in reversed(lines) if one.startswith(mark))
+        best = (one for mark in marks for one in lines if one.startswith(mark))
         said = next(best, self._cause or (lines[0] if lines else ""))
         return shown(said.removeprefix("Fatal: ").removeprefix("subprocess "))[:QUOTED]
 
     def failure(self, url: str, code: int | None) -> MeshswarmError:
         """Return the error for users."""
         text, quote = "\n".join(self._lines), self.quote or f"it ended with code {code}"
+        if self._has_stalled:
+            return Conflict(f"restic got no answer from {url} or from the disk for {STALL_S:g} s")
+        if code == -signal.SIGKILL:
+            return Conflict("restic was killed", hint="check whether the host ran out of memory")
+        if "Host key verification failed" in self.of_ssh:
+            return Conflict(
+                f"the SSH key of the server at {url} has changed or is unknown",
+                hint="if you trust it, run `meshswarm backup enable REPOSITORY --ssh-key FILE`",
+            )
+        if "SSH_FX_FAILURE" in quote:
+            quote += "; the server may have no space left"
+        if _REFUSED.search(quote):
+            return Conflict(f"{url} refuses the login: {quote}")
         if "wrong password or no key found" in text:
             return Denied(f"the passphrase does not open {url}")
         if locked := re.search(r'repository is already locked[^\n\\"]*', text):
@@ -227,7 +277,9 @@ def _message(line: str) -> str:
     with suppress(ValueError, KeyError, TypeError):
         said = json.loads(line)
         if said["message_type"] == "error":
-            return f"error at {said['item']}: {said['error']}"
+            error = dict(said["error"])
+            why = os.strerror(error["Err"]) if "Err" in error else error.get("message")
+            return f"error at {said['item']}: {why or 'it cannot be read'}"
         return str(said["message"]).partition("\n")[0]
     return line
 

@@ -15,7 +15,7 @@ from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, Corrupt, Invalid, NotFound
-from meshswarm.features.backup.repository import ARCHIVE_FILE, identify
+from meshswarm.features.backup.repository import ARCHIVE_FILE, identify, require_outside
 from meshswarm.features.backup.restic import Restic, pieces_of
 from meshswarm.formats.wording import size
 from meshswarm.model.backup import Part, PartKind, Restore
@@ -44,6 +44,8 @@ class Fetcher:
                     for part in row.parts:
                         await _read(restic, part)
                     return
+                for folder in row.folders.values():
+                    await asyncio.to_thread(require_outside, restic, Path(folder))
                 await self._discard(row)
                 for name in row.empties:
                     await self._stage_empty(row, name)

@@ -15,6 +15,12 @@ VARIABLES: Mapping[str, tuple[str, ...]] = {
 }
 """The kinds of storage, each with the variables of its login."""
 
+_NEEDED = {
+    "s3": ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+    "b2": ("B2_ACCOUNT_ID", "B2_ACCOUNT_KEY"),
+    "azure": ("AZURE_ACCOUNT_NAME", "AZURE_ACCOUNT_KEY or AZURE_ACCOUNT_SAS"),
+}
+
 MAX_ADDRESS = 1_000
 
 _HOST = r"(?:(?P<user>\w[\w.-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:]+\])"
@@ -33,7 +39,16 @@ def kind_of(url: str) -> str:
 
 
 def login_in(url: str, variables: Mapping[str, str]) -> dict[str, str]:
-    """Return those of the variables that this repository's storage reads."""
+    """Return those of the variables that this repository's storage reads.
+
+    :raises Invalid: if one is missing, since restic would ask the cloud for the host's own login.
+    """
+    needed = _NEEDED.get(kind_of(url), ())
+    if missing := [one for one in needed if not any(map(variables.get, one.split(" or ")))]:
+        raise Invalid(
+            f"the login for {shown(url)} lacks {' and '.join(missing)}",
+            hint="set the login in the environment, or in the file that --env-file names",
+        )
     return {name: variables[name] for name in VARIABLES[kind_of(url)] if variables.get(name)}
 
 
