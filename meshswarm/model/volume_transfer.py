@@ -1,5 +1,6 @@
 """Define a transfer: a move, restore or backup of volumes during which their tasks are stopped."""
 
+import re
 from collections.abc import Mapping
 from enum import Enum
 
@@ -9,6 +10,9 @@ from meshswarm.ids import NodeId, Version
 
 WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
+
+ASIDE = re.compile(r"(.+)\.before-[a-z0-9]+-[0-9]+")
+"""The names that `aside_name` gives."""
 
 BEGUN = "-begun"
 """Ends the name of an empty volume beside a staged one, once the old data is kept aside."""

@@ -23,6 +23,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
+from meshswarm.reports.backup_events import backup_events
 from meshswarm.reports.pool_events import pool_events
 from meshswarm.reports.volume_transfer_events import transfer_events
 from meshswarm.reports.wording import instant, node_name, state_in_words
@@ -88,6 +89,7 @@ def past(view: View) -> list[Event]:
         found += service_past(view, service)
         found += _endpoints_past(view, service)
     found += (Event(**fields) for fields in transfer_events(None, view))
+    found += (Event(**fields) for fields in backup_events(None, view))
     found += (Event(**fields) for fields in pool_events(None, view))
     found += _sets(View(), view)
     found += _backups(view, view.runs.values())
@@ -118,6 +120,7 @@ def changes(before: View, after: View) -> list[Event]:
     for node in _gone(before.nodes, after.nodes):
         found.append(_node(node, "removed", after.clock_ms))
     found += (Event(**fields) for fields in transfer_events(before, after))
+    found += (Event(**fields) for fields in backup_events(before, after))
     found += (Event(**fields) for fields in pool_events(before, after))
     found += _sets(before, after)
     found += _endpoint_changes(before, after)

@@ -62,13 +62,15 @@ def described(view: View, row: Restore) -> Iterator[str]:
     when = backups.time_of(view, view.backups[row.backup].started_at_ms)
     lost = f", since {name_of(view, row.replaces)} is down" if row.replaces else ""
     yield f"{row.title}: the backup of {when} goes onto {name_of(view, row.node_id)}{lost}"
-    dumps = filter(None, (backups.dump_of(view, part.name) for part in row.parts))
-    rebuilt = {name for dump in dumps for name in dump.rebuilds} if row.imports else set()
+    dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
+    rebuilt = {name for dump in dumps for name in dump.rebuilds}
     for part in row.parts:
-        torn = "; its files changed while they were saved" if part.is_torn else ""
+        is_live = part.is_torn or (part.name in rebuilt and part.name not in sets_by_volume(view))
+        torn = "; its files were saved while in use, and may not fit together" if is_live else ""
         yield f"  {part.name} gets {size(part.size_bytes)}{torn}"
     for name in row.empties:
-        why = "`restore` imports the dump" if name in rebuilt else "the backup does not have it"
+        is_filled = row.imports and name in rebuilt
+        why = "`restore` imports the dump" if is_filled else "the backup does not have it"
         yield f"  {name} starts empty, because {why}"
     sets = filter(None, map(sets_by_volume(view).get, row.names if row.replaces else ()))
     for node in sorted({name_of(view, copy.node_id) for one in sets for copy in one.standbys}):

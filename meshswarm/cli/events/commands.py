@@ -174,6 +174,8 @@ def _tables() -> tuple[Table, ...]:
         Table.TASKS,
         Table.VOLUME_SETS,
         Table.VOLUME_TRANSFERS,
+        Table.BACKUPS,
+        Table.RESTORES,
         Table.CONFIGS,
         Table.SECRETS,
     )

@@ -17,6 +17,7 @@ from meshswarm.model.disk_use import Item, ItemKind, id_key, images_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_transfer import ASIDE, staged_name
 from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import names_on
@@ -33,6 +34,7 @@ TABLES = (
     Table.HELD_VOLUMES,
     Table.VOLUME_SETS,
     Table.VOLUME_TRANSFERS,
+    Table.RESTORES,
 )
 """The tables that a view needs for these questions."""
 
@@ -89,6 +91,9 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     """Return who uses the node's volume right now, or is about to."""
     if (transfer := transfer_using(view, node_id, volume)) is not None:
         return [title_of(view, transfer)]
+    for restore in view.restores.values():
+        if not restore.is_over and volume.endswith(staged_name("", restore.staging)):
+            return [f"the restore of {restore.title}"]
     if (row := set_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
         return [f"the takeover of {row.title}"]
     tasks = (one for one in tasks_with(view, node_id, volume) if not one.status.state.is_terminal)
@@ -108,6 +113,8 @@ class Needs:
 
     def of_volume(self, volume: str) -> list[str]:
         """Return who names the volume, whether a task runs or not."""
+        if aside := ASIDE.fullmatch(volume):
+            return [f"a return to {aside[1]} as it was before a restore"]
         found = (users for source, users in self._volumes.items() if can_mean(source, volume))
         return _without_repeats(set[str]().union(*found))
 
