@@ -107,6 +107,13 @@ class Part:
     failure: str = ""
 
     @property
+    def title(self) -> str:
+        """Return the part as the subject of a sentence."""
+        if self.kind is not PartKind.DATA:
+            return f"the {self.name}"
+        return f"{self.name} on {self.node}" if self.node else self.name
+
+    @property
     def key(self) -> tuple[PartKind, str, str]:
         """Return what is unique among the parts of one backup."""
         return self.kind, self.name, self.node if self.kind is PartKind.DATA else ""
@@ -133,8 +140,14 @@ class Backup:
     @property
     def failures(self) -> list[str]:
         """Return a sentence for each thing that is missing from the backup."""
-        parts = (f"{one.name}: {one.failure}" for one in self.parts if one.failure)
+        parts = (f"{one.title}: {one.failure}" for one in self.parts if one.failure)
         return [self.failure, *parts] if self.failure else list(parts)
+
+    @property
+    def summary(self) -> str:
+        """Return the first failure with the number of the others; "" if there are none."""
+        first, *others = self.failures or [""]
+        return f"{first} (and {len(others)} more)" if others else first
 
     @property
     def is_whole(self) -> bool:
@@ -159,6 +172,8 @@ class RestorePhase(Enum):
     SWAPPING = "swapping"
     """A transfer of volumes puts the data in place."""
     CLEANING = "cleaning"
+    LEFT = "left"
+    """The restore has ended, but its node was away and still has staged data."""
     OVER = "over"
 
     @property
@@ -208,8 +223,8 @@ class Restore:
 
     @property
     def is_over(self) -> bool:
-        """Return whether nothing is left to do."""
-        return self.phase is RestorePhase.OVER
+        """Return whether the restore has its result."""
+        return self.phase in (RestorePhase.LEFT, RestorePhase.OVER)
 
 
 def backup_id(started_at_ms: int) -> str:

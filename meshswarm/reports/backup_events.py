@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import Any
 
-from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.store.view import View
 
@@ -12,9 +11,7 @@ def backup_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
     """Yield the fields of an event for each backup, restore or drill that ended since `before`."""
     for key, backup in view.backups.items():
         if backup.ended_at_ms and not (before and _has_ended(before.backups.get(key))):
-            yield _end(
-                "backup", key, key, backup.ended_at_ms, listed(backup.failures, "; ", most=2)
-            )
+            yield _end("backup", key, key, backup.ended_at_ms, backup.summary)
     for key, row in view.restores.items():
         if row.ended_at_ms and not (before and _has_ended(before.restores.get(key))):
             work = "drill" if row.is_drill else "restore"

@@ -182,6 +182,38 @@ def test_a_volume_with_a_standby_is_read_from_a_snapshot(site):
     site.dev.run("stack", "rm", "s")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["a", "b"])
+def test_backup_and_restore_outlive_a_killed_node_or_leader(site, victim):
+    def status():
+        return site.dev.rows("backup", "status")
+
+    def interrupted(command, is_time):
+        site.dev.try_("cluster", "elect", "b")
+        assert site.dev.rows("cluster", "status")["leader"] == "b"
+        site.must(*command, "--detach")
+        eventually(is_time)
+        site.hosts.kill_node(victim)
+        eventually(lambda: "down" in site.dev.try_("node", "ls").stdout)
+        site.hosts.start_node(victim)
+
+    interrupted(["run"], lambda: any(site.repository.glob("locks/*")))
+    eventually(lambda: status()["last_backup"]["state"] != "running")
+    assert (status()["last_backup"]["state"], list(site.repository.glob("locks/*"))) == (
+        "whole",
+        [],
+    )
+    interrupted(
+        ["restore", "t_db", "--yes"], lambda: "import" in status()["restores"][-1]["message"]
+    )
+    eventually(
+        lambda: status()["restores"][-1]["state"] != "running" and site.hosts.running("t_db")
+    )
+    assert status()["restores"][-1]["message"] == "restored"
+    assert site.inside("db", "cat /data/rows") == "one"
+    assert [one for one in site.volumes("a") if ".restore-" in one] == []
+
+
 def test_the_dump_of_a_lost_host_is_imported_elsewhere_without_a_network(site):
     site.inside("db", "echo two >> /data/rows")
     site.hosts.crash("a")

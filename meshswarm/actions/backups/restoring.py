@@ -72,6 +72,13 @@ def described(view: View, row: Restore) -> Iterator[str]:
         is_filled = row.imports and name in rebuilt
         why = "`restore` imports the dump" if is_filled else "the backup does not have it"
         yield f"  {name} starts empty, because {why}"
+    same = (
+        one for one in view.restores.values() if (one.backup, one.title) == (row.backup, row.title)
+    )
+    last = max((one for one in same if one.id != row.id), key=lambda one: one.version, default=None)
+    if last is not None and last.failure:
+        work = "drill" if last.is_drill else "restore"
+        yield f"  the last {work} of this backup failed: {last.failure}"
     sets = filter(None, map(sets_by_volume(view).get, row.names if row.replaces else ()))
     for node in sorted({name_of(view, copy.node_id) for one in sets for copy in one.standbys}):
         yield f"  the standby's copy on {node} is given up"
@@ -110,9 +117,8 @@ def state_of(view: View, row: Restore) -> str:
         RestorePhase.FETCHING: "reading the backup" if row.attempt else "waiting for its turn",
         RestorePhase.TRYING: f"starting on the restored data without a network{imports}",
         RestorePhase.SWAPPING: f"putting the data in place{obstacle}",
-        RestorePhase.CLEANING: "cleaning up",
-        RestorePhase.OVER: f"failed: {row.failure}" if row.failure else success,
-    }[row.phase]
+        RestorePhase.CLEANING: "; ".join(filter(None, (row.failure, "cleaning up"))),
+    }.get(row.phase, f"failed: {row.failure}" if row.failure else success)
 
 
 async def restore(
@@ -130,7 +136,7 @@ async def restore(
         raise MeshswarmError(
             f"the data of {listed([row.title for row in failed])} was not restored",
             details=[row.failure for row in failed],
-            hint="`meshswarm backup ls` lists earlier backups, and --at chooses one",
+            hint="try again, or choose an earlier backup with --at: meshswarm backup ls",
         )
     names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
     services = filter(None, map(view.service_named, names))

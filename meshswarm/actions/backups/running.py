@@ -8,7 +8,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import size
 from meshswarm.ids import Index
-from meshswarm.model.backup import Backup, Part, PartKind, RestorePhase
+from meshswarm.model.backup import Backup, Part, RestorePhase
 from meshswarm.store.lookups.backups import backup_under_way, restores_under_way
 from meshswarm.store.topics.backups import AdvanceRestore, BeginBackup, EndBackup
 from meshswarm.store.view import Table, View
@@ -44,7 +44,7 @@ async def run(
 
 
 def _notices(part: Part) -> list[Notice]:
-    name = part.name if part.kind is PartKind.DATA else f"the {part.name}"
+    name = part.title
     found = [info(f"saved {name}: {size(part.size_bytes)}, {size(part.added_bytes)} new")]
     if part.is_torn:
         text = "changed while it was read; a database needs `before` or a standby"
@@ -60,7 +60,7 @@ def check_whole(backup: Backup) -> None:
     if backup.failures:
         has_some = any(one.snapshot for one in backup.parts)
         raise MeshswarmError(
-            f"the backup {backup.id} {'is not whole' if has_some else 'has failed'}",
+            f"the backup {backup.id} {'is partial' if has_some else 'has failed'}",
             details=backup.failures[:20],
             hint="earlier backups are kept; once the cause is mended: meshswarm backup run",
         )

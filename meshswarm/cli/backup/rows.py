@@ -8,7 +8,7 @@ from meshswarm.actions.backups.restoring import state_of
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
-from meshswarm.formats.wording import age, listed, size
+from meshswarm.formats.wording import age, first_few, listed, size
 from meshswarm.model.backup import Backup, Part, Restore
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -43,7 +43,7 @@ def backup_row(backup: Backup) -> Row:
         "state": ended if backup.ended_at_ms else "running",
         "size_bytes": sum(one.size_bytes for one in saved),
         "added_bytes": sum(one.added_bytes for one in saved),
-        "message": listed([*backup.failures, *notes], "; ", most=2),
+        "message": backup.summary or first_few(notes, 2),
         "parts": [part_row(one) for one in backup.parts],
     }
 
@@ -53,8 +53,8 @@ def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
     by_id = {row.id: row for row in rows}
 
     def contents(row: Row) -> str:
-        names = dict.fromkeys(one.name for one in by_id[str(row["name"])].parts if one.snapshot)
-        return listed(list(names), ", ", most=4)
+        saved = [one for one in by_id[str(row["name"])].parts if one.snapshot]
+        return first_few(list(dict.fromkeys(one.name for one in reversed(saved))), 4)
 
     columns = (
         Column("BACKUP", "name", is_kept=True),

@@ -11,7 +11,8 @@ from meshswarm.store.topics.backups import BeginRestores
 async def restore(client: Client, name: str) -> None:
     """Begin to restore a service, unless its data has returned since the page was drawn."""
     view = await client.read()
-    outage = outage_of(view, view.find_service(name))
+    slot = view.held_volumes.get(name)
+    outage = outage_of(view, view.find_service(slot.service if slot else name))
     if outage is None or outage.is_restoring:
         raise Conflict(f"{name} does not wait for you any more", hint=f"meshswarm why {name}")
     await client.propose(BeginRestores(restores=tuple(restoring.planned(view, name))))

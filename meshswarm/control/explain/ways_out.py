@@ -102,8 +102,16 @@ def _from_repository(view: View, outage: Outage) -> Iterator[Way]:
             step = f"restore the backup of {backups.time_of(view, backup.started_at_ms)}"
             step += "" if owner == outage.service else f" for {owner}"
             if not is_lost(view, outage.node_id):
-                harm += f"; any other data of {owner} is replaced too, in all replicas"
+                owner = _replica(view, owner, data[0])
+                harm += f"; any other data of {owner} is replaced too"
             yield Way("backup", step, harm, f"meshswarm backup restore {owner}", owner)
+
+
+def _replica(view: View, owner: str, data: backups.Data) -> str:
+    """Return the name whose restore leaves the data of the service's other replicas alone."""
+    spec = backups.spec_named(view, owner)
+    slots = (slot for slot in data.slots if slot.rpartition(".")[0] == owner)
+    return next(slots) if spec and (spec.replicas > 1 or spec.mode.is_global) else owner
 
 
 def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -> str:

@@ -173,7 +173,7 @@ def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
         is_same = {*row.slots} & {*other.slots} or (
             row.node_id == other.node_id and {*row.names} & {*other.names}
         )
-        if row.is_drill or is_same:
+        if row.is_drill or (is_same and other.phase is not RestorePhase.CLEANING):
             raise Conflict(
                 f"a {'drill' if row.is_drill else 'restore'} of {other.title} is under way",
                 hint="`meshswarm backup status` shows it, and `meshswarm backup cancel` ends it",
@@ -195,8 +195,8 @@ def advance_restore(transaction: Transaction, command: commands.AdvanceRestore) 
         raise Conflict(f"the restore of {row.title} is {row.phase.value}")
     if phase is RestorePhase.SWAPPING:
         _swap(transaction, row)
-    elif phase is RestorePhase.OVER:
-        row = evolve(row, ended_at_ms=view.clock_ms)
+    elif phase in (RestorePhase.LEFT, RestorePhase.OVER):
+        row = evolve(row, ended_at_ms=row.ended_at_ms or view.clock_ms)
         for slot in row.trials:
             transaction.drop_row(Table.HELD_VOLUMES, f"{trial_name(slot, row.id)}.1")
     failure = row.failure or command.failure[:MAX_MESSAGE]

@@ -1,5 +1,6 @@
 """Find the cluster's data, the backups that have it, and the troubles of these backups."""
 
+import shlex
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from itertools import islice
@@ -10,7 +11,7 @@ from attrs import frozen
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats import cron
 from meshswarm.formats.placeholders import partly_filled
-from meshswarm.formats.wording import listed, size
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import (
     EXCLUDE,
@@ -257,7 +258,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
 def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
     again = "meshswarm backup run"
     if backup.failures:
-        text = f"{title} failed: {listed(backup.failures, '; ', most=2)}"
+        text = f"{title} failed: {backup.summary}"
         yield Trouble(kind="failed", subject="backup", text=text, command=again)
     elif backup.untidy:
         text = f"{title} is whole, but old backups cannot be removed: {backup.untidy}"
@@ -267,6 +268,7 @@ def _troubles_of(backup: Backup, title: str) -> Iterator[Trouble]:
             kind="shrunk",
             subject=part.name,
             text=f"{part.name} has only {size(part.size_bytes)} left in {title}, so its earlier "
-            "backups are kept until you restore it or accept its size",
+            f"backups are kept; `meshswarm backup restore {shlex.quote(part.name)}` brings one "
+            "back, or accept its size",
             command=f"{again} --accept-sizes",
         )

@@ -136,7 +136,7 @@ def test_data_that_is_gone_from_its_node_is_an_outage():
     assert ["shop_data is gone from a"] == [one.cause for one in outages(view)]
     assert "meshswarm why shop_db" == next(check_outages(view, outages(view))).hint
     assert ["wait", "backup", "empty"] == [one.kind for one in ways(backed_up(view))]
-    assert "replaced too, in all replicas" in ways(backed_up(view))[1].harm
+    assert "is replaced too" in ways(backed_up(view))[1].harm
 
 
 def test_a_backup_is_offered_only_for_what_it_holds():

@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.backups.restoring import described, planned
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.backup.decide import orders
 from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.decide.snapshots import Snapshot, judged, tidying
@@ -39,7 +39,7 @@ class World(SetWorld):
         self.snapshots, self.count = [], 0
 
     def back_up(self, size_bytes=MIB, failure="", accepts_sizes=False):
-        self.wait(DAY_MS)
+        self.now_ms += DAY_MS
         self.do(commands.BeginBackup(accepts_sizes=accepts_sizes))
         row = backups.backup_under_way(self.view)
         data = [orders.part_of(one) for group in orders.to_save(self.view) for one in group]
@@ -128,7 +128,7 @@ def test_a_backup_is_due_once_after_an_outage_and_old_after_two_missed_times():
     world.back_up()
     plan = backups.find_plan(world.view)
     assert 0 < orders.next_backup_ms(world.view, plan) - world.now_ms <= DAY_MS
-    world.wait(3 * DAY_MS)
+    world.now_ms += 3 * DAY_MS
     assert orders.next_backup_ms(world.view, plan) < world.now_ms
     assert orders.next_backup_ms(world.view, evolve(plan, is_held=True)) is None
     assert world.troubles() == ["old"]
@@ -236,3 +236,21 @@ def test_a_trial_reaches_neither_the_network_nor_live_data():
         (),
         {"shm_size": MIB},
     )
+
+
+def test_a_backup_waits_a_while_for_a_node_that_restarts():
+    world = World()
+    world.kill(A)
+    world.wait(20_000)
+    with pytest.raises(Unavailable):
+        orders.reader_of(world.view, backups.data_in(world.view)[0])
+
+
+def test_a_failed_restore_blocks_no_other_and_is_named_in_the_next_plan():
+    world = World()
+    world.back_up()
+    row = world.begin("db")
+    world.do(
+        commands.AdvanceRestore(id=row.id, attempt=1, phase=RestorePhase.CLEANING, failure="x")
+    )
+    assert "  the last restore of this backup failed: x" in described(world.view, world.begin("db"))

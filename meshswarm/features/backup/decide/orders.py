@@ -19,6 +19,9 @@ from meshswarm.store.lookups.volume_sets import is_switching, set_among
 from meshswarm.store.lookups.volume_transfers import tasks_using, title_of, transfer_using
 from meshswarm.store.view import View
 
+RETURN_MS = 60_000
+"""A backup waits for a node that went down less than this long ago."""
+
 
 def next_backup_ms(view: View, plan: BackupPlan) -> int | None:
     """Return when the schedule starts the next backup. A missed time lies in the past."""
@@ -86,7 +89,9 @@ def reader_of(view: View, data: Data) -> NodeId:
                 return node.id
         raise Conflict("it is on shared storage, and no running task has it mounted")
     if is_lost(view, data.node_id):
-        raise Conflict(f"it is on {data.node}, which is down")
+        lost = view.nodes.get(data.node_id)
+        may_return = lost is not None and view.clock_ms - lost.since_ms < RETURN_MS
+        raise (Unavailable if may_return else Conflict)("the node is down")
     if (transfer := transfer_using(view, data.node_id, data.name)) is not None:
         raise Unavailable(f"{title_of(view, transfer)} is not finished")
     row = set_among(view, [data.name], [data.node_id])

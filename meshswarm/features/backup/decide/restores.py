@@ -41,8 +41,10 @@ def all_data_named(view: View, name: str) -> list[Data]:
     found = found or [one for one in known if one.name == name]
     found = found or [one for one in known if name in {s.stack for s in _specs(view, [one])}]
     if not found:
+        names = sorted({name for one in known for name in one.services or [one.name]})
         raise NotFound(
             f"there is no service, volume or stack {name!r:.100} with data",
+            details=[f"these have data: {listed(names, most=10)}"] if names else [],
             hint="`meshswarm volume ls` lists the data; start a removed service once, and then "
             "restore it",
         )
@@ -112,7 +114,7 @@ def plan_restore(
 
 
 def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int | None) -> Restore:
-    services = sorted({name for one in group for name in one.services})
+    services = sorted({_title(slot, spec, group) for slot, spec in _users(view, group)})
     title = listed(services or [one.name for one in group], most=3)
     wanted = [one for one in group if not one.is_excluded]
     backup = newest_with(view, [one for one in wanted if one.services] or wanted, until_ms)
@@ -147,6 +149,12 @@ def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int |
         trials=tuple(trials.values()),
         imports=tuple(imports),
     )
+
+
+def _title(slot: str, spec: ServiceSpec, group: Sequence[Data]) -> str:
+    if spec.mode.is_global:
+        return f"{spec.name} on {group[0].node}"
+    return slot if spec.replicas > 1 else spec.name
 
 
 def _with_empties(row: Restore, group: Sequence[Data]) -> Restore:

@@ -5,7 +5,7 @@
 
 from attrs import evolve
 
-from meshswarm.errors import Conflict
+from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.backup import DRILL, TRIAL, Restore, trial_name
 from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, path_of, paths_in
 from meshswarm.model.network import NetworkMode
@@ -20,7 +20,7 @@ from meshswarm.model.service import (
     RestartPolicy,
     ServiceSpec,
 )
-from meshswarm.model.task import Health, Task
+from meshswarm.model.task import Health, Reason, Task
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import staged_name
 from meshswarm.store.lookups.backups import data_name
@@ -28,9 +28,6 @@ from meshswarm.store.view import View
 
 START_S = 600.0
 """How long a trial may take to become healthy, beyond the start period of its health check."""
-
-IMPORT_GRACE_S = 120.0
-"""The least time that a service gets to write imported data to the disk when it stops."""
 
 _OPTIONS = HARMLESS_OPTIONS - {"mac_address", "dns", "dns_opt", "dns_search"} | {
     "cap_add",
@@ -70,9 +67,7 @@ def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
         constraints=(Constraint(key="node.id", comparison=Comparison.EQUAL, value=row.node_id),),
         restart=RestartPolicy(condition=RestartCondition.NONE),
         stop_after_s=None,
-        stop_grace_period_s=0
-        if row.is_drill
-        else max(spec.task.stop_grace_period_s, IMPORT_GRACE_S),
+        stop_grace_period_s=0 if row.is_drill else spec.task.stop_grace_period_s,
     )
     return ServiceSpec(name=trial_name(slot, row.id), labels={TRIAL: row.id}, task=task)
 
@@ -106,6 +101,8 @@ def healthy_task(view: View, row: Restore, slot: str) -> Task | None:
     """Return the task of a slot's trial once it is healthy. Raises `Conflict` if it has failed."""
     service, tasks = slot.rpartition(".")[0], tasks_of(view, row, slot)
     for task in tasks:
+        if task.status.reason in (Reason.NODE_DOWN, Reason.NODE_RETURNED, Reason.VANISHED):
+            raise Unavailable(f"the copy of {service} was lost with its node")
         if task.status.state.is_terminal or task.status.health is Health.UNHEALTHY:
             why = task.status.message or task.status.reason.value
             raise Conflict(f"{service} does not run on the restored data: {why}")

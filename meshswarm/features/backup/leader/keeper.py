@@ -12,8 +12,10 @@ from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.leader.backups import back_up
 from meshswarm.features.backup.leader.restores import carry_on
 from meshswarm.features.backup.leader.session import Session
+from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing import wall_clock
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
+from meshswarm.store.lookups.volume_backups import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores
 from meshswarm.store.view import Table, View
 
@@ -59,7 +61,9 @@ class BackupKeeper:
         drills = [row for row in rows if row.is_drill]
         restores = sorted((row for row in rows if not row.is_drill), key=lambda r: r.started_at_ms)
         due: dict[str, Work] = {}
-        for row in (*restores[:MAX_RESTORES], *drills[:MAX_DRILLS]):
+        left = (row for row in view.restores.values() if row.phase is RestorePhase.LEFT)
+        returned = (row for row in left if not is_lost(view, row.node_id))
+        for row in (*restores[:MAX_RESTORES], *drills[:MAX_DRILLS], *returned):
             phase = "open" if row.phase.is_open else row.phase.value
             due[f"restore {row.id} ({phase})"] = partial(carry_on, session, row)
         if (backup := backup_under_way(view)) is not None:

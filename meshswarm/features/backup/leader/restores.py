@@ -20,7 +20,8 @@ from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.backups")
 
-MAX_ATTEMPTS = 5
+MAX_ATTEMPTS = 10
+"""The attempts of a restore whose node or leader fails. They outlast a restart of the node."""
 
 SETTLE_S, UNCHECKED_S = 3.0, 10.0
 """How long a trial must stay up after its health check has passed, and if it has no such check."""
@@ -102,7 +103,7 @@ async def _healthy(session: Session, row: Restore, slot: str, patience_s: float)
 
 def _check_node(view: View, row: Restore) -> None:
     if is_lost(view, row.node_id):
-        raise Conflict(f"{name_of(view, row.node_id)} went down")
+        raise Unavailable(f"{name_of(view, row.node_id)} went down")
 
 
 async def _end_trials(session: Session, row: Restore) -> None:
@@ -127,8 +128,13 @@ def _is_swapped(row: Restore, view: View) -> bool:
 async def _clean(session: Session, row: Restore) -> None:
     await _end_trials(session, row)
     try:
-        if not is_lost(session.view, row.node_id):
-            await session.order(row.node_id, DISCARD, row)
+        _check_node(session.view, row)
+        await session.order(row.node_id, DISCARD, row)
+    except Unavailable:
+        if row.phase is RestorePhase.LEFT:
+            raise
+        await _advance(session, row, RestorePhase.LEFT)
+        return
     except MeshswarmError as error:  # `volume prune` removes what is left
         log.warning("the staged data of restore %s is left: %s", row.id, error.message)
     await _advance(session, row, RestorePhase.OVER)
