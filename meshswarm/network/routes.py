@@ -18,6 +18,8 @@ from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import Endpoint, endpoint_of, open_ports
+from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.lookups.restored import GONE
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 
@@ -148,9 +150,10 @@ def route_of(view: View, key: Key) -> Route | None:
     if table is Table.SERVICES and (service := view.services.get(ServiceId(name))):
         return _service_route(service)
     if table is Table.NODES and (node := view.nodes.get(NodeId(name))):
-        return _node_route(node)
+        # A node that was left behind may still run in the original cluster.
+        return None if node.message == GONE else _node_route(node)
     if table is Table.HTTP_ENTRIES and (entry := view.http_entries.get(name)):
-        return _entry_route(entry)
+        return None if is_held(view) else _entry_route(entry)
     if table is Table.CERTIFICATES and (row := view.certificates.get(name)) and row.issued:
         return CertificateRoute(digest=digest_id("chain", row.issued.chain))
     return view.networks.get(name) if table is Table.NETWORKS else None

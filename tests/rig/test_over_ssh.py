@@ -28,6 +28,7 @@ from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.released import ROOT, released
 from tests.support.ssh_hosts import LAPTOP, PASSWORD, Servers, servers
+from tools.rig import s3
 from tools.rig.engine import SUITE_VARIABLE
 
 pytestmark = [
@@ -256,3 +257,37 @@ def test_install_takes_over_a_handmade_release_0_3(
     assert "nothing to do" in hosts.on("c", "meshswarm install")
     hosts.on("c", "meshswarm uninstall --yes")
     assert "" == hosts.on("c", "ls /opt")
+
+
+@pytest.mark.long
+def test_a_cluster_is_restored_beside_the_living_one(wheels: str, monkeypatch) -> None:
+    assert s3.install() is None
+    with (
+        servers(*NAMES) as hosts,
+        hosts.rig.entered(LAPTOP),
+        s3.server(hosts.rig.address(LAPTOP)) as storage,
+    ):
+        for name, value in {
+            **storage.login,
+            "MESHSWARM_BACKUP_PASSPHRASE": "it's $a \\horse",
+        }.items():
+            monkeypatch.setenv(name, value)
+        common = ("--wheels", wheels, "--ssh-config", str(hosts.ssh_config), "--yes")
+        hosts.run("cluster", "create", "root@a", *common)
+        db = f"{{image: {IMAGE}, command: [sleep, '9999'], volumes: ['data:/data']}}"
+        (file := hosts.laptop / "t.yml").write_text(f"services:\n  db: {db}\nvolumes:\n  data:\n")
+        hosts.run("deploy", str(file), "--name=t")
+        hosts.run("exec", "t_db", "--", "touch", "/data/saved")
+        hosts.run("backup", "enable", storage.repository("shop"))
+        hosts.run("backup", "run")
+
+        restore = ("backup", "restore", "--cluster", storage.repository("shop"), *common)
+        assert "not restored from this repository" in hosts.try_(*restore, "root@a").stderr
+        for name in ("b", "c"):
+            hosts.on("a", f"iptables -w -I INPUT -s {hosts.rig.address(name)} -m state --state NEW")
+        for _ in range(2):
+            hosts.run(*restore, "anna@b", "root@c", "--managers=2")
+        assert roles(hosts) == dict.fromkeys("bc", ("manager", "ready"))
+        assert hosts.run("exec", "t_db", "--", "ls", "/data").split() == ["saved"]
+        assert hosts.run("--context=meshswarm", "node", "ls", "-o", "name").split() == ["a"]
+        assert hosts.on("a", "iptables -w -vS INPUT").count("NEW -c 0 0") == 2

@@ -7,12 +7,15 @@ with fleet("a", "b", "c") as hosts:      # this thread is on a fourth host, `cli
     hosts.start_node("b")
 """
 
+import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import IO
 
 from attrs import frozen
 
@@ -100,22 +103,44 @@ class Fleet:
         self.engines[host].crash()
         self._nodes.pop(host, None)
 
+    def wipe(self, *hosts: str) -> None:
+        """Replace these hosts with empty ones, which have an engine without images, and no node."""
+        for host in hosts:
+            self.crash(host)
+        for host in hosts:
+            for path in (one for one in self.folder.glob(f"{host}.*") if one.suffix != ".log"):
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+            for link in json.loads(self.rig.run(host, "ip", "-json", "-details", "link")):
+                if link.get("linkinfo", {}).get("info_kind") in ("bridge", "wireguard", "vxlan"):
+                    self.rig.run(host, "ip", "link", "delete", link["ifname"])
+            self.rig.run(host, "nft", "flush", "ruleset")
+            self.engines[host].power_on()
+        for host in hosts:
+            self.engines[host].await_answer()
+
     def start_node(self, host: str, **variables: str) -> None:
         """Start the host's node, with further variables; does not wait for it."""
-        command = [sys.executable, "-m", "meshswarm", "node", "start"]
+        arguments = ("node", "start", "--config", str(self.folder / f"{host}.toml"))
+        with (self.folder / f"{host}.log").open("ab") as log:
+            self._nodes[host] = self.spawn(host, arguments, log, variables)
+
+    def spawn(
+        self,
+        host: str,
+        arguments: Sequence[str],
+        log: IO[bytes] | int,
+        variables: Mapping[str, str],
+    ) -> "subprocess.Popen[bytes]":
+        """Start a meshswarm command on the host. A node that it starts uses the host's engine."""
+        command = [sys.executable, "-m", "meshswarm", *arguments]
         if self._has_pools:  # as under systemd; so the node's mounts end with it
             command = ["unshare", "--mount", *command]
         own = {
             "MESHSWARM_AGENT_DOCKER_HOST": self.engines[host].url,
             "MESHSWARM_AGENT_VOLUME_POOL_DIR": str(self.folder / f"{host}.volumes"),
         }
-        with (self.folder / f"{host}.log").open("ab") as log:
-            self._nodes[host] = self.rig.spawn(
-                host,
-                [*command, "--config", str(self.folder / f"{host}.toml")],
-                log,
-                environment=self._environment | own | variables,
-            )
+        environment = {**self._environment, **own, **variables}
+        return self.rig.spawn(host, command, log, environment=environment)
 
     def stop_node(self, host: str) -> int:
         """Tell the host's node to end; its exit code."""

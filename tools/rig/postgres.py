@@ -30,7 +30,14 @@ DATA = "/var/lib/postgresql/data"
 PORT = 5432
 NOBODY = 65534
 
-PROGRAMS = ("bin/postgres", "bin/initdb", "lib/plpgsql.so", "lib/dict_snowball.so")
+PROGRAMS = (
+    "bin/postgres",
+    "bin/initdb",
+    "bin/psql",
+    "bin/pg_dump",
+    "lib/plpgsql.so",
+    "lib/dict_snowball.so",
+)
 SHARED = ("*.sql", "*.sample", "*.bki", "*.txt", "extension/plpgsql*", "timezonesets/*")
 SHARED_FOR_ENGLISH = ("tsearch_data/english.stop", "zoneinfo/UTC", "zoneinfo/GMT")
 

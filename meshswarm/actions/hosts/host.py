@@ -122,7 +122,7 @@ class Host:
     def _input(self, step: Step, job: Job, token: Callable[[], str]) -> bytes:
         if step.feed is Feed.WHEELS:
             return job.wheels.archive_for(self.facts)
-        return token().encode() if step.feed is Feed.TOKEN else b""
+        return token().encode() if step.feed is Feed.TOKEN else step.given
 
 
 def prepare_all(hosts: Iterable[Host], job: Job) -> None:

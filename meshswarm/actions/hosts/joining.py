@@ -47,11 +47,12 @@ def plan_cluster(
     addresses: Sequence[str],
     runtimes: Sequence[str],
     begun: Collection[str],
+    state: bytes = b"",
 ) -> Entry:
     """Check the hosts of a new cluster, of which the first `managers` become managers.
 
     `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
-    has created: a first host with one of these is continued.
+    has created: a first host with one of these is continued. `NewMember` explains `state`.
 
     :raises Conflict: with all obstacles.
     """
@@ -83,6 +84,7 @@ def plan_cluster(
             is_manager=number < managers,
             runtimes=tuple(runtimes),
             begins="" if number else name,
+            state=b"" if number else state,
         )
     sources = [_ip_of(member.address) for member in members.values()]
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from shlex import join, quote
 
-from attrs import frozen
+from attrs import field, frozen
 
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import (
@@ -38,6 +38,8 @@ class Step:
     feed: Feed = Feed.NOTHING
     changes_facts: bool = False
     """Whether the following steps must be planned again after this one."""
+    given: bytes = field(default=b"", repr=False)
+    """The input of a step without a feed."""
 
 
 @frozen(kw_only=True)
@@ -226,6 +228,8 @@ class NewMember:
     runtimes: tuple[str, ...] = ()
     begins: str = ""
     """The name of the cluster, if the node is its first one."""
+    state: bytes = field(default=b"", repr=False)
+    """For the first node of a restored cluster: a line with the passphrase, then the backup."""
 
 
 def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
@@ -240,7 +244,12 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
     ]
     options += ["--no-start", *(f"--runtime={kind}" for kind in member.runtimes)]
     where = f"as the {'manager' if member.is_manager else 'worker'} {facts.node_name}"
-    if facts.node is None and member.begins:
+    if facts.node is None and member.state:
+        command = join([PROGRAM, "cluster", "restore", *options, "-"])
+        script = f'IFS= read -r line\nMESHSWARM_BACKUP_PASSPHRASE="$line" {command} >/dev/null'
+        words = f"begin the cluster from its backup {where}, at {member.address}"
+        steps.append(Step(words, f"touch {CREATING}\n{script}", given=member.state))
+    elif facts.node is None and member.begins:
         command = join([PROGRAM, "cluster", "init", f"--cluster={member.begins}", *options])
         words = f"begin the cluster {member.begins} {where}, at {member.address}"
         steps.append(Step(words, f"touch {CREATING}\n{command} >/dev/null"))

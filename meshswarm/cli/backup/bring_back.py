@@ -7,10 +7,14 @@ import typer
 
 from meshswarm.actions.backups import restoring
 from meshswarm.actions.events import Tell
+from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
 from meshswarm.cli.backup.rows import restore_listing
+from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.hosts.options import Addresses, Docker, Managers, SshConfig, WheelFolder
+from meshswarm.cli.nodes.new_node_options import Config, DataDir, NodeName, Runtimes
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.question import confirm
@@ -21,6 +25,10 @@ from meshswarm.pacing import wall_clock
 from meshswarm.store.topics.backups import BeginRestores
 
 STATUS = "meshswarm backup status"
+
+_OF_CLUSTER = ("passphrase_file", "env_file", "ssh_key", "cacert", "address", "runtime")
+_OF_THIS_HOST = ("name", "config", "data_dir")
+_OF_SSH = ("managers", "docker", "wheels", "ssh_config")
 
 At = Annotated[
     str | None,
@@ -36,28 +44,102 @@ At = Annotated[
 
 def restore(
     ctx: typer.Context,
-    name: Annotated[
-        str, typer.Argument(metavar="NAME", help="The service, or a volume, path or whole stack.")
-    ],
+    names: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="NAME",
+            help="The service, or a volume, path or whole stack. With --cluster: the new hosts as "
+            "USER@HOST, or none for this host.",
+        ),
+    ] = None,
     at: At = None,
     node: Annotated[
         str | None,
         typer.Option("--node", metavar="NODE", help="The node that takes a lost node's place."),
     ] = None,
+    cluster: Annotated[
+        str | None,
+        typer.Option(
+            "--cluster",
+            metavar="REPOSITORY",
+            help="Bring back the whole cluster on empty hosts. The options before --yes need it.",
+        ),
+    ] = None,
+    passphrase_file: PassphraseFile = None,
+    env_file: EnvFile = None,
+    ssh_key: SshKey = None,
+    cacert: CaCertificate = None,
+    address: Addresses = None,
+    runtime: Runtimes = None,
+    name: NodeName = None,
+    config: Config = None,
+    data_dir: DataDir = None,
+    managers: Managers = None,
+    docker: Docker = False,
+    wheels: WheelFolder = None,
+    ssh_config: SshConfig = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask first.")] = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
 ) -> None:
-    """Bring back the data of a service, and wait until it runs.
+    """Bring back a service's data, or the whole cluster.
 
     If the service's node is down, the data goes to another node. Data that is replaced is kept
-    aside.
+    aside. The command ends when the services run. With --cluster, run it again to continue.
 
     Example: `meshswarm backup restore shop_db --at 2030-01-31T12:00`
     """
-    options, now_ms = options_of(ctx, output), wall_clock.now_ms()
-    until_ms = until_of(at, now_ms)
+    options, until_ms = options_of(ctx, output), until_of(at, wall_clock.now_ms())
+    if cluster is None:
+        _refuse(ctx, (*_OF_CLUSTER, *_OF_THIS_HOST, *_OF_SSH), "needs --cluster")
+        if not names or len(names) > 1:
+            raise typer.BadParameter("name one service, or use --cluster", param_hint="NAME")
+        _restore_data(options, names[0], until_ms, node, yes=yes, detach=detach, timeout=timeout)
+        return
+    from meshswarm.cli.backup.rebuild import Rebuilder
+    from meshswarm.cli.hosts.over_ssh import Choices
+    from meshswarm.cli.nodes.new_node import checked_runtimes, place_of
+
+    _refuse(ctx, ("node", "detach"), "does not go with --cluster")
+    _refuse(ctx, _OF_THIS_HOST if names else (), "is only for a restore on this host")
+    _refuse(ctx, () if names else _OF_SSH, "needs hosts as USER@HOST")
+    if not names and len(address or ()) > 1:
+        raise typer.BadParameter("this host has one address", param_hint="--address")
+    chosen = Choices(
+        wheels=wheels,
+        ssh_config=ssh_config,
+        timeout_s=timeout,
+        yes=yes,
+        dry_run=False,
+        docker=docker,
+        runtimes=checked_runtimes(runtime),
+        addresses=address or (),
+    )
+    repository = repository_of(cluster, passphrase_file, env_file, ssh_key, cacert, is_new=False)
+    rebuilder = Rebuilder(options, repository, until_ms, chosen)
+    if names:
+        rebuilder.over_ssh(names, managers)
+    else:
+        rebuilder.on_this_host(place_of(name, config, data_dir, runtime))
+
+
+def _refuse(ctx: typer.Context, parameters: tuple[str, ...], why: str) -> None:
+    if given := [one.replace("_", "-") for one in parameters if ctx.params[one]]:
+        raise typer.BadParameter(f"this option {why}", param_hint=f"--{given[0]}")
+
+
+def _restore_data(
+    options: Options,
+    name: str,
+    until_ms: int | None,
+    node: str | None,
+    *,
+    yes: bool,
+    detach: bool,
+    timeout: float,
+) -> None:
+    now_ms = wall_clock.now_ms()
     view = ask(options, lambda client: client.read(*restoring.TABLES))
     rows = restoring.planned(view, name, until_ms=until_ms, node=node)
     for line in (line for row in rows for line in restoring.described(view, row)):

@@ -26,7 +26,7 @@ from meshswarm.store.view_encoding import view_of_slices
 if TYPE_CHECKING:
     from meshswarm.client import Client
     from meshswarm.features.backup.file import BackupReader, Contents
-    from meshswarm.features.backup.keys import Keys, Lock
+    from meshswarm.features.backup.keys import Keys, Lock, Secret
 
 
 def backup(
@@ -124,10 +124,15 @@ def read(
     :raises Invalid: if it is not a backup, or damaged.
     :raises Denied: if it has another passphrase or key file.
     """
+    return read_with(data, secret_of(passphrase_file, key_file, is_new=False))
+
+
+def read_with(data: BinaryIO, secret: "Secret") -> "tuple[BackupReader, list[bytes], View]":
+    """Read and check a whole backup, as `read` does, with a secret that is known already."""
     from meshswarm.features.backup.file import BackupReader
 
     try:
-        reader = BackupReader(data, secret_of(passphrase_file, key_file, is_new=False))
+        reader = BackupReader(data, secret)
         slices = list(reader.slices())
     except Corrupt as error:  # here the file is input, as the backup of a volume is
         raise Invalid(error.message) from error

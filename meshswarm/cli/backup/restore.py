@@ -10,7 +10,7 @@ import typer
 
 from meshswarm.cli.backup.commands import opened, read
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile
-from meshswarm.cli.nodes.new_node import add_first_tokens, address_of, place_of, write_first
+from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
 from meshswarm.cli.nodes.new_node_options import (
     Address,
     Config,
@@ -24,9 +24,14 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count
 from meshswarm.settings import Settings, load_settings
+from meshswarm.store.lookups.backups import plan_of
+from meshswarm.store.view import View
 
 if TYPE_CHECKING:
     from meshswarm.features.backup.file import BackupReader
+
+ORIGIN = "restored-from"
+"""The file in the data directory that lets `backup restore --cluster` continue."""
 
 
 def restore(
@@ -54,25 +59,74 @@ def restore(
     with opened(file) as data:
         reader, slices, view = read(data, passphrase_file, key_file)
     address = address_of(address, must_be_free=not no_start)
-    cluster = reader.contents.cluster_name or "meshswarm"
-    written = write_first(place, address, cluster)
-    settings = load_settings(place.config, {})
-    try:
-        asyncio.run(_fill(settings, reader, slices))
-    except BaseException:
-        for made in written:
-            made.unlink(missing_ok=True)
-        raise
-    say(f"restored {count(len(view.services), 'service')}, as of entry {view.index}")
-    add_first_tokens(place, address, cluster)
+    begin_with(place, address, reader, slices, view)
     start_here(place.config, no_start=no_start)
 
 
-async def _fill(settings: Settings, reader: "BackupReader", slices: Sequence[bytes]) -> None:
-    """Make the data directory of the first manager.
+def begin_with(
+    place: Place, address: str, reader: "BackupReader", slices: Sequence[bytes], view: View
+) -> None:
+    """Write the files of the first manager, and print how other hosts join.
 
-    :raises Conflict: if there is data already.
+    The settings have another name until the data is whole. So no node starts on half of it, and
+    the next attempt knows what it may remove.
+
+    :raises Conflict: if there are settings or data already.
     """
+    cluster = reader.contents.cluster_name or "meshswarm"
+    unfinished = place.config.with_suffix(".restoring")
+    if unfinished.exists() and not place.config.exists():
+        _discard(place, unfinished)
+    written = write_first(place, address, cluster)
+    try:
+        settings = load_settings(place.config, {})
+        _refuse_data(settings.node.data_dir)
+        place.config.rename(unfinished)
+        asyncio.run(_fill(settings, reader, slices, origin_of(view)))
+    except BaseException:
+        for made in (*written, unfinished):
+            made.unlink(missing_ok=True)
+        raise
+    unfinished.rename(place.config)
+    say(f"restored {count(len(view.services), 'service')}, as of entry {view.index}")
+    add_first_tokens(place, address, cluster)
+
+
+def origin_of(view: View) -> str:
+    """Return the series and the newest backup of a saved state; "" if it has no repository."""
+    plan = plan_of(view)
+    return f"{plan.series} {max(view.backups)}" if plan and view.backups else ""
+
+
+def _discard(place: Place, unfinished: Path) -> None:
+    """Remove the files of an attempt that was killed. The claim refuses any other node's data."""
+    from meshswarm.node.datadir import DataDir
+
+    settings = load_settings(unfinished, {})
+    with DataDir.claim(settings.node.data_dir, settings.cluster.id, settings.me.id):
+        _empty(settings.node.data_dir)
+    for made in (place.client, place.client.with_suffix(".key"), place.key, unfinished):
+        made.unlink(missing_ok=True)
+
+
+def _refuse_data(directory: Path) -> None:
+    if directory.exists() and any(directory.iterdir()):
+        raise Conflict(
+            "the data directory is not empty",
+            where=str(directory),
+            hint="name another one with --data-dir; or remove it, if nobody needs it",
+        )
+
+
+def _empty(directory: Path) -> None:
+    for made in directory.iterdir() if directory.exists() else ():
+        shutil.rmtree(made) if made.is_dir() else made.unlink()
+
+
+async def _fill(
+    settings: Settings, reader: "BackupReader", slices: Sequence[bytes], origin: str
+) -> None:
+    """Make the data directory of the first manager."""
     from meshswarm.features.backup.restoring import restore
     from meshswarm.node import lifecycle as node
     from meshswarm.node import part_settings as node_settings
@@ -80,12 +134,6 @@ async def _fill(settings: Settings, reader: "BackupReader", slices: Sequence[byt
     from meshswarm.node.start import start_of
 
     directory = settings.node.data_dir
-    if directory.exists() and any(directory.iterdir()):
-        raise Conflict(
-            "the data directory is not empty",
-            where=str(directory),
-            hint="name another one with --data-dir; or remove it, if nobody needs it",
-        )
     keys = node_settings.own_keys(settings)
     try:
         with DataDir.claim(directory, settings.cluster.id, settings.me.id) as data_dir:
@@ -96,7 +144,8 @@ async def _fill(settings: Settings, reader: "BackupReader", slices: Sequence[byt
                 await restore(stored.journal, reader, slices, identity, keys.public, address)
             finally:
                 await stored.journal.close()
+            if origin:
+                (directory / ORIGIN).write_text(origin)
     except BaseException:
-        for made in directory.iterdir() if directory.exists() else ():
-            shutil.rmtree(made) if made.is_dir() else made.unlink()
+        _empty(directory)
         raise

@@ -21,6 +21,7 @@ from meshswarm.model.network import Protocol
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
+from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import Table, View
 
 TABLES = (
@@ -29,6 +30,7 @@ TABLES = (
     Table.REVISIONS,
     Table.TASKS,
     Table.HTTP_ENTRIES,
+    Table.BACKUP_PLANS,
     Table.CERTIFICATES,
 )
 
@@ -146,7 +148,9 @@ def floating_row(view: View, entry: HttpEntry) -> Row:
         reports = ((one.name, one.description.floating) for one in nodes if carries_traffic(one))
         holders = [name for name, facts in reports if facts and facts.held == settings.address]
     said = [f"{one.name}: {why}" for one in nodes if (why := obstacle_of(one))]
-    if move is not None and move.error:
+    if is_held(view):
+        holders, said = [], [f"this restored cluster is on hold; {RESUME}"]
+    elif move is not None and move.error:
         said.insert(0, f"{count(move.failures, 'call')} failed: {move.error}")
     elif len(holders) > 1:
         said.insert(0, "the holders do not hear each other: let VRRP (IP protocol 112) through")

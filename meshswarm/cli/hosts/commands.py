@@ -6,8 +6,10 @@ import typer
 
 from meshswarm.cli.hosts.options import (
     NODE_S,
+    Addresses,
     Docker,
     DryRun,
+    Managers,
     NodeTimeout,
     SshConfig,
     WheelFolder,
@@ -30,26 +32,8 @@ def create(
         str,
         typer.Option("--cluster", metavar="NAME", help="The name of the cluster and its context."),
     ] = "meshswarm",
-    managers: Annotated[
-        int | None,
-        typer.Option(
-            "--managers",
-            min=1,
-            max=9,
-            metavar="N",
-            help="How many of the hosts become managers.",
-            show_default="3, or 1 with fewer hosts",
-        ),
-    ] = None,
-    address: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--address",
-            metavar="HOST[:PORT]",
-            help="The address at which the others reach a host. Give one for each, in their order.",
-            show_default="found out",
-        ),
-    ] = None,
+    managers: Managers = None,
+    address: Addresses = None,
     runtime: Runtimes = None,
     docker: Docker = False,
     wheels: WheelFolder = None,

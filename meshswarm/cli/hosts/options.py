@@ -36,6 +36,26 @@ SshConfig = Annotated[
         show_default="~/.ssh/config",
     ),
 ]
+Managers = Annotated[
+    int | None,
+    typer.Option(
+        "--managers",
+        min=1,
+        max=9,
+        metavar="N",
+        help="How many of the hosts become managers.",
+        show_default="3, or 1 with fewer hosts",
+    ),
+]
+Addresses = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--address",
+        metavar="HOST[:PORT]",
+        help="The address at which the others reach a host. Give one for each, in their order.",
+        show_default="found out",
+    ),
+]
 NodeTimeout = Annotated[
     float,
     typer.Option(

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from meshswarm.actions.hosts import joining, known, upgrade
 from meshswarm.actions.hosts.health import Health, health_of
-from meshswarm.actions.hosts.host import Ask, Host
+from meshswarm.actions.hosts.host import Ask, Host, Job
 from meshswarm.cli.contexts import named
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.contexts.files import choose, named_contexts, named_folder
@@ -34,6 +34,8 @@ class Choices:
     docker: bool = False
     runtimes: Sequence[str] = ()
     addresses: Sequence[str] = ()
+    state: bytes = field(default=b"", repr=False)
+    """The backup with which a new cluster begins, as `NewMember.state`."""
 
 
 def create_cluster(
@@ -41,41 +43,54 @@ def create_cluster(
 ) -> None:
     """Make a cluster of these hosts, and a context with its name."""
     named.check_name(name)
+    job = new_job(chosen.wheels, docker=chosen.docker)
+    with opened(destinations, chosen.ssh_config) as hosts:
+        form_cluster(options, hosts, job, name, managers, chosen)
+
+
+def form_cluster(
+    options: Options,
+    hosts: Sequence[Host],
+    job: Job,
+    name: str,
+    managers: int | None,
+    chosen: Choices,
+) -> None:
+    """Do the work of `create_cluster` on hosts that are open."""
     file = named_contexts().get(name)
     saved = context_in(file) if file else None
     begun = [saved.cluster.id] if saved else []
-    job = new_job(chosen.wheels, docker=chosen.docker)
-    with opened(destinations, chosen.ssh_config) as hosts:
-        if begun and (hosts[0].facts.node is None or hosts[0].facts.node.cluster_id not in begun):
-            raise Conflict(
-                f"the context {name} exists already, and {hosts[0].name} is not in its cluster",
-                hint=f"choose another name with `--cluster`, or `meshswarm context rm {name}`",
-            )
-        entry = joining.plan_cluster(
-            hosts,
-            job,
-            name=name,
-            managers=managers or joining.default_managers(len(hosts)),
-            addresses=chosen.addresses,
-            runtimes=chosen.runtimes,
-            begun=begun,
+    if begun and (hosts[0].facts.node is None or hosts[0].facts.node.cluster_id not in begun):
+        raise Conflict(
+            f"the context {name} exists already, and {hosts[0].name} is not in its cluster",
+            hint=f"choose another name with `--cluster`, or `meshswarm context rm {name}`",
         )
-        if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
-            return
-        joining.begin(entry, job)
-        # Only the host that began the cluster has its context, and it may not be named first now.
-        context = saved or context_of(decode(CONTEXT, joining.context_line(entry)))
-        named.add(name, context)
-        joining.end_beginning(entry)
-        asking = partial(ask, evolve(options, context=named_folder() / f"{name}.toml"))
-        for host, member in entry.members.items():
-            joining.enter(host, member, job, asking)
-            _remember(context.cluster.id, [host], chosen, is_manager=member.is_manager)
-            joining.await_node(host, job, asking, chosen.timeout_s)
-        rows = tuple(
-            ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
-            for one in asking(lambda client: client.managers())
-        )
+    entry = joining.plan_cluster(
+        hosts,
+        job,
+        name=name,
+        managers=managers or joining.default_managers(len(hosts)),
+        addresses=chosen.addresses,
+        runtimes=chosen.runtimes,
+        begun=begun,
+        state=chosen.state,
+    )
+    if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
+        return
+    joining.begin(entry, job)
+    # Only the host that began the cluster has its context, and it may not be named first now.
+    context = saved or context_of(decode(CONTEXT, joining.context_line(entry)))
+    named.add(name, context)
+    joining.end_beginning(entry)
+    asking = partial(ask, evolve(options, context=named_folder() / f"{name}.toml"))
+    for host, member in entry.members.items():
+        joining.enter(host, member, job, asking)
+        _remember(context.cluster.id, [host], chosen, is_manager=member.is_manager)
+        joining.await_node(host, job, asking, chosen.timeout_s)
+    rows = tuple(
+        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
+        for one in asking(lambda client: client.managers())
+    )
     named.add(name, evolve(context, managers=rows))
     choose(name)
     say(f"The cluster {name} runs, and commands on this machine use it: `meshswarm node ls`")

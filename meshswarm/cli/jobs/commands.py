@@ -239,7 +239,7 @@ def rm(
 
 
 def _tables() -> tuple[Table, ...]:
-    return (Table.JOBS, Table.RUNS, Table.SERVICES, Table.TASKS, Table.NODES)
+    return (Table.JOBS, Table.RUNS, Table.SERVICES, Table.TASKS, Table.NODES, Table.BACKUP_PLANS)
 
 
 def _read(options: Options) -> View:

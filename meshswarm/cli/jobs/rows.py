@@ -10,6 +10,7 @@ from meshswarm.cli.terminal.rows import instant, run_row
 from meshswarm.formats.wording import age
 from meshswarm.model.job import Job, Run
 from meshswarm.reports.plain import plain
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.view import View
 
 
@@ -38,6 +39,8 @@ def job_row(view: View, job: Job) -> Row:
     schedule, runs = job.spec.schedule, view.runs_of(job.id)
     last = runs[-1] if runs else None
     under_way = sum(not run.phase.is_over for run in runs)
+    is_on_hold = schedule is not None and is_held(view)
+    next_ms = None if job.is_paused or is_on_hold else job.next_fire_ms
     return {
         "name": job.spec.name,
         "stack": job.spec.stack,
@@ -46,15 +49,15 @@ def job_row(view: View, job: Job) -> Row:
         "concurrency": schedule.concurrency.value if schedule else None,
         "missed_fires": schedule.missed_fires.value if schedule else None,
         "manual": job.spec.is_manual,
-        "state": "running" if under_way else "idle",
+        "state": "running" if under_way else "held" if is_on_hold else "idle",
         "running": under_way,
         "paused": job.is_paused,
         "last_run": last.number if last else None,
         "last_phase": last.phase.value if last else None,
         "last_exit_code": exit_code(view, last) if last else None,
         "last_ms": (last.ended_at_ms or last.started_at_ms) if last else None,
-        "next_fire_ms": None if job.is_paused else job.next_fire_ms,
-        "next_fire": None if job.is_paused else instant(job.next_fire_ms or 0),
+        "next_fire_ms": next_ms,
+        "next_fire": instant(next_ms or 0),
         "queued": instant(job.queued_ms or 0),
         "skipped": job.skipped,
         "skip_message": job.skip_message,

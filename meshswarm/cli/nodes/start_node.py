@@ -2,7 +2,10 @@
 
 import os
 import shlex
+import socket
 import subprocess
+import time
+from collections.abc import Mapping
 from pathlib import Path
 
 from meshswarm.actions.hosts.layout import example_text, own_program, unit_text
@@ -16,6 +19,8 @@ SYSTEMD = Path("/run/systemd/system")
 UNIT = Path("/etc/systemd/system/meshswarm.service")
 
 EXEC_START = "ExecStart="
+
+START_S = 120.0
 
 
 def start_here(config: Path, *, no_start: bool) -> None:
@@ -35,6 +40,41 @@ def start_here(config: Path, *, no_start: bool) -> None:
         from meshswarm.node import lifecycle as node
 
         raise SystemExit(node.run(load_settings(config, os.environ)))
+
+
+def start_detached(config: Path, environment: Mapping[str, str]) -> None:
+    """Start a manager so that it outlives this command, unless it runs. Return once it listens."""
+    settings = load_settings(config, {})
+    address, log = settings.me.address, settings.node.data_dir / "node.log"
+    if _listens(address):
+        return
+    if SYSTEMD.is_dir() and os.geteuid() == 0:
+        start_here(config, no_start=False)
+        return
+    command = [*own_program(), "node", "start", "--config", str(config.absolute())]
+    files = [
+        (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+        (os.POSIX_SPAWN_OPEN, 1, log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
+        (os.POSIX_SPAWN_DUP2, 1, 2),
+    ]
+    pid = os.posix_spawnp("setsid", ["setsid", *command], environment, file_actions=files)
+    until_s = time.monotonic() + START_S
+    while not _listens(address):
+        if os.waitpid(pid, os.WNOHANG)[0] or time.monotonic() > until_s:
+            last = log.read_text(errors="replace").splitlines()[-5:]
+            raise MeshswarmError("the node has not started", where=str(log), details=last)
+        time.sleep(0.1)
+    say(f"The node runs as process {pid}, and logs to {log}.")
+    say(f"After a reboot, start it with: meshswarm node start --config {shlex.quote(command[-1])}")
+
+
+def _listens(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        socket.create_connection((host.strip("[]"), int(port)), timeout=2).close()
+    except OSError:
+        return False
+    return True
 
 
 def start_service(config: Path, unit: Path) -> None:

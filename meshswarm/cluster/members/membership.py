@@ -148,6 +148,8 @@ class Membership:
         was_behind, self._state_at = self.is_behind, at
         if not members or (members is self._members and conf == self._conf and not was_behind):
             return False
+        if conf.voters and not any(one in members for one in (*self.founders, *conf.voters)):
+            return False  # a restored log begins with the members of the original cluster
         for node_id in [one for one in self.moved if one in self._members]:
             is_same = (
                 node_id in members and members[node_id].address == self._members[node_id].address

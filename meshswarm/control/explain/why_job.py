@@ -8,6 +8,7 @@ from meshswarm.control.explain.why import WhyReport, why
 from meshswarm.control.jobs.fires import active_runs
 from meshswarm.formats.wording import first_few, span
 from meshswarm.model.job import Concurrency, Job, Run, RunPhase
+from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import View
 
 MAX_NAMED = 3
@@ -33,12 +34,12 @@ def why_job(view: View, job: Job, now_ms: int) -> JobReport:
     service = view.services.get(runs[-1].service_id) if runs else None
     return JobReport(
         job=job.spec.name,
-        summary=(*_schedule(job, now_ms), *_fires(view, job), *_runs(job, runs, now_ms)),
+        summary=(*_schedule(view, job, now_ms), *_fires(view, job), *_runs(job, runs, now_ms)),
         run=None if service is None else why(view, service, now_ms),
     )
 
 
-def _schedule(job: Job, now_ms: int) -> Iterator[str]:
+def _schedule(view: View, job: Job, now_ms: int) -> Iterator[str]:
     """Yield a sentence on what starts the job's runs."""
     name, schedule = job.spec.name, job.spec.schedule
     by_hand = f"`meshswarm job run {name}` runs it"
@@ -48,6 +49,8 @@ def _schedule(job: Job, now_ms: int) -> Iterator[str]:
     said = f"job {name} fires at `{schedule.cron}` in {schedule.timezone}"
     if job.is_paused:
         yield f"{said}, but is paused; `meshswarm job resume {name}` lets it fire again"
+    elif is_held(view):
+        yield f"{said}, but this restored cluster is on hold; {RESUME}"
     elif job.next_fire_ms is None:
         yield f"{said}; no next time is known"
     else:

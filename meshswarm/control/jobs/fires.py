@@ -22,6 +22,7 @@ from meshswarm.model.job import (
 )
 from meshswarm.store.handlers.jobs import MAX_RUNS
 from meshswarm.store.handlers.services import MAX_SERVICES
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PlanFire, SetRun
 from meshswarm.store.view import View
@@ -31,6 +32,8 @@ ON_TIME_MS = 60_000
 
 MAX_MISSED = 1_000
 """How many missed fires a pass goes through to find the last one; the next pass continues there."""
+
+HELD = "the restored cluster was on hold"
 
 STOPPING_MS = 200
 """How often to check a job whose queued run waits until the present one has stopped."""
@@ -43,7 +46,10 @@ def fire_jobs(state: PassState) -> None:
             state.wake(state.now_ms)
             return
         _forget_runs(state, job_id)
-        _queue(state, job_id)
+        if is_held(state.view):
+            _end_scheduled_runs(state, job_id)
+        else:
+            _queue(state, job_id)
         _fire(state, job_id)
 
 
@@ -108,6 +114,8 @@ def _verdict(
     state: PassState, job: Job, schedule: Schedule, scheduled_ms: int
 ) -> tuple[FireVerdict, str]:
     """Return what happens to the fire, and the reason if it is skipped."""
+    if is_held(state.view):
+        return FireVerdict.SKIP, HELD
     late_ms = state.now_ms - scheduled_ms
     limit_ms = _deadline_ms(schedule)
     if limit_ms is not None and late_ms > limit_ms:
@@ -158,17 +166,25 @@ def _queue(state: PassState, job_id: JobId) -> None:
     if schedule.concurrency is Concurrency.REPLACE:
         for run in active:
             if not run.phase.is_over:
-                _replace(state, run)
+                why = "its job fired again, and the new run replaces it"
+                _end(state, run, RunReason.REPLACED, why)
 
 
-def _replace(state: PassState, run: Run) -> None:
+def _end_scheduled_runs(state: PassState, job_id: JobId) -> None:
+    """End the runs that were under way in the backup. The original cluster has continued them."""
+    for run in state.view.runs_of(job_id):
+        if run.scheduled_ms and not run.phase.is_over:
+            _end(state, run, RunReason.CANCELLED, HELD)
+
+
+def _end(state: PassState, run: Run, reason: RunReason, message: str) -> None:
     state.do(
         SetRun(
             service_id=run.service_id,
             edition=run.edition,
             phase=RunPhase.FAILED,
-            reason=RunReason.REPLACED,
-            message="its job fired again, and the new run replaces it",
+            reason=reason,
+            message=message,
             completed=run.completed,
             failed=run.failed,
         )

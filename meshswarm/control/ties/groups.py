@@ -15,6 +15,7 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.lookups.ports import PortUsers
+from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
 
@@ -141,6 +142,7 @@ def _data_of(view: View, group: Group) -> dict[NodeId, list[str]]:
             node = view.nodes.get(node_id)
             is_lost = node is None or node.state is NodeState.DOWN
             is_given_up = is_lost and spec.on_lost_node is LostNode.EMPTY
+            is_given_up &= not awaits_restore(view, node_id)
             if name in used and not is_given_up and name not in found.get(node_id, ()):
                 found.setdefault(node_id, []).append(name)
     return found or _unnamed_of(view, group)

@@ -26,6 +26,7 @@ from meshswarm.model.host_data import is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.set_prospects import prospect_of
 from meshswarm.store.lookups.volume_sets import set_among, sets_by_volume
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
@@ -150,6 +151,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
         return _with_pool(view) if service.spec.standby else None
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
+    is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
     places = tuple(sorted(found.items()))
     home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
     return _with_transfer(view, home) if view.volume_transfers or sets else home

@@ -15,6 +15,7 @@ from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.commands import SetDesired
+from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volumes import name_for, names_on, owner_of, places_of, slot_of
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import Key, Table, View
@@ -232,8 +233,9 @@ def _held(view: View, task: Task, service: Service, spec: TaskSpec) -> tuple[str
 
 def is_given_up(view: View, service: Service, node_id: NodeId) -> bool:
     """Return whether the service starts with empty volumes because the node that has them is
-    lost."""
-    return service.spec.on_lost_node is LostNode.EMPTY and is_lost(view, node_id)
+    lost. In a restored cluster, it waits for its data like any other service."""
+    starts_empty = service.spec.on_lost_node is LostNode.EMPTY and is_lost(view, node_id)
+    return starts_empty and not awaits_restore(view, node_id)
 
 
 def is_lost(view: View, node_id: NodeId) -> bool:

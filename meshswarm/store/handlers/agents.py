@@ -8,6 +8,7 @@ from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
+from meshswarm.store.lookups.restored import inherited_labels
 from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.transaction import Transaction
@@ -47,7 +48,7 @@ def register_node(transaction: Transaction, command: RegisterNode) -> Effects:
             id=command.node_id,
             name=command.name,
             role=command.role,
-            labels=command.labels,
+            labels={**inherited_labels(view, command.name), **command.labels},
             state=NodeState.UNKNOWN,
             since_ms=view.clock_ms,
         )

@@ -68,6 +68,9 @@ def put_plan(transaction: Transaction, command: commands.PutBackupPlan) -> Effec
             for key in sorted(rows):
                 transaction.drop_row(table, key)
     transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, since_ms=view.clock_ms))
+    if present is not None and present.is_held != plan.is_held:
+        for key, entry in view.http_entries.items():  # so that nodes get the floating address
+            transaction.put_row(Table.HTTP_ENTRIES, key, entry)
     return ()
 
 

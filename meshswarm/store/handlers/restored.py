@@ -9,13 +9,12 @@ from meshswarm.ids import node_id_of
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.backups import hold
 from meshswarm.store.handlers.members import import_members
+from meshswarm.store.lookups.restored import GONE as GONE
 from meshswarm.store.topics.members import BeginAnew, ImportMembers
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
 Effects = tuple[tuple[str, str], ...]
-
-GONE = "it was left behind when the cluster was restored from a backup"
 
 NAME_CHARACTERS_MAX = 63
 

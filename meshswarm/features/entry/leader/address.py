@@ -14,6 +14,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.decide.address import after_call, next_move
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.node import Node
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import PutAddressMove
 from meshswarm.store.view import Table
 
@@ -56,7 +57,7 @@ class AddressMover:
     async def _step(self) -> None:
         view, clock = self._driver.feed.view, self._proposals.log_time_ms
         entry = view.http_entries[ENTRY]
-        if (move := next_move(view, entry)) is None:
+        if is_held(view) or (move := next_move(view, entry)) is None:
             return
         if move == entry.move:
             if move.is_done or move.next_try_ms > clock() or move.target not in view.nodes:

@@ -35,6 +35,7 @@ from meshswarm.model.task import Task
 from meshswarm.network.endpoints import Standing, standing_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.entry import MAX_CERTIFICATES
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.entry import ForgetCertificate, PutAcmeAccount, PutCertificate
 from meshswarm.store.view import View
 
@@ -80,6 +81,8 @@ class CertificateKeeper:
         """Take the next step, if an entry serves."""
         entry, rows = view.http_entries.get(ENTRY), view.certificates
         if entry is None or not any(_serves(view, task) for task in _entry_tasks(view)):
+            return
+        if is_held(view):  # orders would use up the limits of the original cluster's account
             return
         names = await self._names(view, entry.settings)
         for name in orders.useless(names, rows.values(), now_ms()):
