@@ -35,7 +35,7 @@ services:
   db:
     <<: *postgres
     ports: ["5432:5432"]
-    volumes: ["rows:{postgres.DATA}", "dumps:/tmp"]
+    volumes: ["rows:{postgres.DATA}", "dumps:/dumps"]
   safe:
     <<: *postgres
     ports: ["5433:5432"]
@@ -67,8 +67,8 @@ volumes:
   dumps:
     x-meshswarm:
       backup:
-        before: pg_dump -h 127.0.0.1 -U postgres --clean -f /tmp/dump.sql
-        restore: psql -h 127.0.0.1 -U postgres -v ON_ERROR_STOP=1 -f /tmp/dump.sql
+        before: pg_dump -h 127.0.0.1 -U postgres --clean -f /dumps/all.sql
+        restore: psql -h 127.0.0.1 -U postgres -v ON_ERROR_STOP=1 -f /dumps/all.sql
 """
 
 

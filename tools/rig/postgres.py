@@ -95,6 +95,7 @@ def _file_system() -> bytes:
 
         add("/tmp", None, mode=0o1777)
         add(DATA, None, mode=0o700, owner=NOBODY)
+        add("/dumps", None, owner=NOBODY)
         add("/etc/passwd", f"nobody:x:{NOBODY}:{NOBODY}::/:/bin/sh\n".encode())
         add("/bin/sh", Path(shutil.which("busybox") or "busybox").read_bytes())
         for path in sorted({*programs, *libraries, *shared}):

@@ -30,6 +30,26 @@ _OF_CLUSTER = ("passphrase_file", "env_file", "ssh_key", "cacert", "address", "r
 _OF_THIS_HOST = ("name", "config", "data_dir")
 _OF_SSH = ("managers", "docker", "wheels", "ssh_config")
 
+Names = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="NAME",
+        help="The service, or a volume, path or whole stack. With --cluster: the new hosts as "
+        "USER@HOST, or none for this host.",
+    ),
+]
+Target = Annotated[
+    str | None,
+    typer.Option("--node", metavar="NODE", help="The node that takes a lost node's place."),
+]
+Cluster = Annotated[
+    str | None,
+    typer.Option(
+        "--cluster",
+        metavar="REPOSITORY",
+        help="Bring back the whole cluster on empty hosts. The options before --yes need it.",
+    ),
+]
 At = Annotated[
     str | None,
     typer.Option(
@@ -44,27 +64,10 @@ At = Annotated[
 
 def restore(
     ctx: typer.Context,
-    names: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="NAME",
-            help="The service, or a volume, path or whole stack. With --cluster: the new hosts as "
-            "USER@HOST, or none for this host.",
-        ),
-    ] = None,
+    names: Names = None,
     at: At = None,
-    node: Annotated[
-        str | None,
-        typer.Option("--node", metavar="NODE", help="The node that takes a lost node's place."),
-    ] = None,
-    cluster: Annotated[
-        str | None,
-        typer.Option(
-            "--cluster",
-            metavar="REPOSITORY",
-            help="Bring back the whole cluster on empty hosts. The options before --yes need it.",
-        ),
-    ] = None,
+    node: Target = None,
+    cluster: Cluster = None,
     passphrase_file: PassphraseFile = None,
     env_file: EnvFile = None,
     ssh_key: SshKey = None,
@@ -91,8 +94,8 @@ def restore(
     Example: `meshswarm backup restore shop_db --at 2030-01-31T12:00`
     """
     options, until_ms = options_of(ctx, output), until_of(at, wall_clock.now_ms())
+    _check_options(ctx)
     if cluster is None:
-        _refuse(ctx, (*_OF_CLUSTER, *_OF_THIS_HOST, *_OF_SSH), "needs --cluster")
         if not names or len(names) > 1:
             raise typer.BadParameter("name one service, or use --cluster", param_hint="NAME")
         _restore_data(options, names[0], until_ms, node, yes=yes, detach=detach, timeout=timeout)
@@ -101,11 +104,6 @@ def restore(
     from meshswarm.cli.hosts.over_ssh import Choices
     from meshswarm.cli.nodes.new_node import checked_runtimes, place_of
 
-    _refuse(ctx, ("node", "detach"), "does not go with --cluster")
-    _refuse(ctx, _OF_THIS_HOST if names else (), "is only for a restore on this host")
-    _refuse(ctx, () if names else _OF_SSH, "needs hosts as USER@HOST")
-    if not names and len(address or ()) > 1:
-        raise typer.BadParameter("this host has one address", param_hint="--address")
     chosen = Choices(
         wheels=wheels,
         ssh_config=ssh_config,
@@ -122,6 +120,20 @@ def restore(
         rebuilder.over_ssh(names, managers)
     else:
         rebuilder.on_this_host(place_of(name, config, data_dir, runtime))
+
+
+def _check_options(ctx: typer.Context) -> None:
+    """Refuse the options that belong to another form of the command."""
+    if ctx.params["cluster"] is None:
+        _refuse(ctx, (*_OF_CLUSTER, *_OF_THIS_HOST, *_OF_SSH), "needs --cluster")
+        return
+    _refuse(ctx, ("node", "detach"), "does not go with --cluster")
+    if ctx.params["names"]:
+        _refuse(ctx, _OF_THIS_HOST, "is only for a restore on this host")
+        return
+    _refuse(ctx, _OF_SSH, "needs hosts as USER@HOST")
+    if len(ctx.params["address"] or ()) > 1:
+        raise typer.BadParameter("this host has one address", param_hint="--address")
 
 
 def _refuse(ctx: typer.Context, parameters: tuple[str, ...], why: str) -> None:

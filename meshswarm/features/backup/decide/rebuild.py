@@ -39,6 +39,10 @@ class Rebuild:
 def plan_rebuild(view: View, backup: str, *, accepts_sizes: bool = False) -> Rebuild:
     """Return the work that is left in a cluster which began with the state of this backup."""
     plan = Rebuild(warnings=list(_never_restored(view)))
+    for part in view.backups[backup].parts if backup in view.backups else ():
+        if part.kind is PartKind.IMAGES and part.failure:
+            way = "`meshswarm image ls` shows those that you must push or build again"
+            plan.warnings.append(f"the backup {backup} lacks images ({part.failure}); {way}")
     groups = restores.groups_of(view, _stranded(view))
     for group in sorted(groups, key=lambda group: not _services(group)):
         node_id, names = group[0].node_id, tuple(one.name for one in group)
