@@ -45,7 +45,7 @@ def caller_of(request: HTTPConnection, need: Need = LOOKING) -> Peer:
     """
     login: Login | None = request.state.login
     if login is None:
-        raise NotLoggedIn("this address needs a login", hint="meshswarm help http")
+        raise NotLoggedIn("this address needs a login", hint="meshswarm help logins")
     check_role(login.caller.name, login.caller.access, need)
     return login.caller
 

@@ -15,6 +15,74 @@ from meshswarm.cli.terminal.output import is_terminal, terminal_width
 from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.errors import NotFound
 
+PARTS = {
+    "Start": (
+        "start",
+        "hosts",
+        "from-swarm",
+    ),
+    "Run apps": (
+        "compose",
+        "build",
+        "images",
+        "registries",
+        "domains",
+        "networks",
+        "secrets",
+        "volumes",
+        "standby",
+        "volume-moves",
+        "rollouts",
+        "revisions",
+        "health",
+        "logs",
+        "jobs",
+        "autoscale",
+        "placement",
+    ),
+    "Run the cluster": (
+        "clients",
+        "logins",
+        "dashboard",
+        "alerts",
+        "metrics",
+        "backup",
+        "backup-files",
+        "upgrade",
+        "disks",
+        "simulate",
+        "security",
+    ),
+    "When it breaks": (
+        "troubleshooting",
+        "operations",
+        "recovery",
+    ),
+    "Automate": (
+        "ci",
+        "python",
+        "docker-api",
+        "node-autoscale",
+    ),
+    "Reference": (
+        "commands",
+        "settings",
+        "json",
+        "limits",
+        "performance",
+        "contributing",
+    ),
+}
+"""The pages of each part of the manual, in the order of reading. The README has the same order."""
+
+FORMER_NAMES = {
+    "configs": "secrets",
+    "entry": "domains",
+    "http": "logins",
+    "volume-backups": "backup-files",
+}
+"""The present name of each renamed page. Hints of older nodes still use the former names."""
+
 WIDTH = 80
 """The number of columns of a page in a pipe."""
 
@@ -44,10 +112,10 @@ def help_(
     """
     pages = read_pages()
     if topic is None:
-        width = max(map(len, pages))
-        print("\n".join(f"{name:{width}}  {summary(text)}" for name, text in pages.items()))
+        print(_contents(pages))
         return
     name = topic.lower().removesuffix(".md")
+    name = FORMER_NAMES.get(name, name)
     if name not in pages:
         commands = getattr(ctx.find_root().command, "commands", {})
         raise _no_such_topic(topic, pages, is_command=name in commands)
@@ -64,6 +132,14 @@ def summary(text: str) -> str:
     """Return the first sentence below a page's title."""
     first = text.split("\n\n")[1].replace("\n", " ").replace("`", "")
     return first.partition(". ")[0].removesuffix(".")
+
+
+def _contents(pages: Mapping[str, str]) -> str:
+    width = max(map(len, pages))
+    return "\n\n".join(
+        "\n".join([f"{part}:", *(f"{name:{width}}  {summary(pages[name])}" for name in names)])
+        for part, names in PARTS.items()
+    )
 
 
 def _no_such_topic(topic: str, pages: Mapping[str, str], *, is_command: bool) -> NotFound:

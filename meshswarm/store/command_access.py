@@ -98,7 +98,7 @@ def _check_entry_ports(spec: ServiceSpec, client: str, access: Access, view: Vie
         limit = f"may only change {', '.join(access.stacks)}" if access.stacks else "is no admin"
         raise Denied(
             f"port {ports[0]} belongs to the HTTP entry, and {client} {limit}",
-            hint="give the service a route instead: meshswarm help entry",
+            hint="give the service a route instead: meshswarm help domains",
         )
 
 

@@ -16,13 +16,14 @@ from typer.main import get_command
 import meshswarm
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import app, main
-from meshswarm.cli.manual import read_pages
+from meshswarm.cli.manual import FORMER_NAMES, PARTS, read_pages
 from meshswarm.cli.terminal.options import Options
 from meshswarm.compose.load import load
 
 ROOT = Path(__file__).parents[2]
 DOCS = Path(meshswarm.__file__).parent / "docs"
 PAGES = read_pages()
+ORDER = [topic for topics in PARTS.values() for topic in topics]
 BLOCK = re.compile(r"^```[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"(?<!`)`([^`\n]+)`(?!`)")
 OPERATORS = {"|", ">", ">>", "&&", "||", ";", "&", "<", "2>", ")", "#"}
@@ -150,9 +151,22 @@ def test_files_of_the_source_tree_exist() -> None:
     assert set() == {name for name in ours if not any(ROOT.glob(name.replace("NOUN", "*")))}
 
 
-def test_the_readme_lists_every_page() -> None:
+def test_every_page_is_in_one_part() -> None:
+    assert sorted(PAGES) == sorted(ORDER)
+
+
+def test_the_readme_lists_the_pages_in_their_order() -> None:
     text = (ROOT / "README.md").read_text()
-    assert [] == [topic for topic in PAGES if f"(meshswarm/docs/{topic}.md)" not in text]
+    assert re.findall(r"^\| \[([\w-]+)\]\(meshswarm/docs/\1\.md\)", text, re.MULTILINE) == ORDER
+
+
+@pytest.mark.parametrize(("former", "present"), FORMER_NAMES.items())
+def test_the_former_name_of_a_page_shows_it(
+    former: str, present: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert former not in PAGES
+    assert main(["help", former]) == 0
+    assert PAGES[present].startswith(f"# {capsys.readouterr().out.splitlines()[0].strip()}\n")
 
 
 @pytest.mark.parametrize("topic", PAGES)
@@ -165,7 +179,8 @@ def test_examples_fit_a_terminal(topic: str) -> None:
 def test_help_lists_the_topics_with_a_line_each(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert list(PAGES) == [line.split()[0] for line in lines]
+    wanted = [word for part, topics in PARTS.items() for word in (f"{part}:", *topics)]
+    assert wanted == [line.split("  ")[0] for line in lines if line]
     assert [] == [line for line in lines if len(line) > 80]
 
 

@@ -21,7 +21,7 @@ MOST_TOLD = 10
 """How many further clashes a refusal lists."""
 
 _OTHER_PORT = "give one of them another port, or both `mode: host`"
-_ROUTE = "give the service a route instead: meshswarm help entry"
+_ROUTE = "give the service a route instead: meshswarm help domains"
 
 
 def refuse_clashes(view: View, specs: Sequence[ServiceSpec], stack: str | None = None) -> None:

@@ -148,7 +148,7 @@ def _findings(settings: EntrySettings, parts: Iterable[Routed]) -> tuple[list[st
 def _refuse(owner: str, faults: list[str]) -> None:
     if faults:
         message = f"the entry refuses routes of {owner}; nothing was changed"
-        raise Invalid(message, details=faults, hint="meshswarm help entry")
+        raise Invalid(message, details=faults, hint="meshswarm help domains")
 
 
 async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tell) -> None:

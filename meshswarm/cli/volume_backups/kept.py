@@ -32,7 +32,7 @@ async def listing(client: Client, view: View) -> Listing:
             Column("PATH", "path", is_wide=True),
         ),
         rows=[backup_row(node, one) for node, one in await _gathered(client, view)],
-        if_empty="no backups are kept; `meshswarm help volume-backups` shows how to schedule them",
+        if_empty="no backups are kept; `meshswarm help backup-files` shows how to schedule them",
     )
 
 
