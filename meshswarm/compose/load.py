@@ -27,13 +27,13 @@ from meshswarm.compose.convert.project_files import (
 )
 from meshswarm.compose.convert.shared_folders import with_shared_folders
 from meshswarm.compose.convert.volume_backups import with_backups
+from meshswarm.compose.default_names import normalised
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.project import Project, SourceFile, variables_of
 from meshswarm.compose.source import older_forms, yaml_source
 from meshswarm.compose.source.assembly import Assembler, Read
 from meshswarm.compose.source.interpolate import Variables, is_clean
 from meshswarm.compose.source.yaml_source import MAIN, Origin
-from meshswarm.compose.stack_name import normalised
 from meshswarm.model.stack import StackSpec
 
 __all__ = ["Loaded", "check", "load", "load_project", "normalised", "resolved"]

@@ -5,22 +5,12 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
+from meshswarm.compose.default_names import NAMES, OVERRIDES
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.source import dotenv
 from meshswarm.compose.source.assembly import Read
 from meshswarm.compose.source.interpolate import Budget, Variables
 from meshswarm.errors import Invalid, NotFound
-
-NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-"""The default names of a project's file, in the order in which they are tried."""
-
-OVERRIDES = (
-    "compose.override.yml",
-    "compose.override.yaml",
-    "docker-compose.override.yml",
-    "docker-compose.override.yaml",
-)
-"""The override files that are read by default."""
 
 STANDARD_INPUT = "-"
 

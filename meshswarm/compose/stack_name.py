@@ -3,15 +3,31 @@
 import posixpath
 import re
 
+from meshswarm.compose.default_names import normalised
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.project import Project
+from meshswarm.compose.project import Project, variables_of
 from meshswarm.compose.source import yaml_source
-from meshswarm.compose.source.assembly import ComposeFile
+from meshswarm.compose.source.assembly import Assembler, ComposeFile, Read
 from meshswarm.compose.source.expansion import expanded
 from meshswarm.compose.source.interpolate import Variables
 
 _STACK_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 _STACK_NAME_RULE = "is made of a-z, 0-9, - and _, and begins with a letter or digit"
+
+
+def name_of(project: Project, read: Read) -> str:
+    """Return the name of the project's stack, without checking its services.
+
+    :raises Invalid: if the files are not YAML, or give no valid name.
+    """
+    report = Report(project.files[0].shown)
+    assembler = Assembler(report, read, project.directory)
+    files = tuple(
+        assembler.parsed(one.data, one.path, yaml_source.Origin(one.shown)) for one in project.files
+    )
+    name = stack_name(project, files, variables_of(project, read, report), report)
+    report.raise_faults()
+    return name
 
 
 def stack_name(
@@ -51,8 +67,3 @@ def _names_in(file: ComposeFile) -> list[yaml_source.Entry]:
     mappings = [root for root in file.roots if isinstance(root, yaml_source.Mapping)]
     names = [entry for root in mappings for entry in root.entries if entry.key == "name"]
     return [one for one in names if getattr(one.value, "value", "") is not None]
-
-
-def normalised(directory: str) -> str:
-    """Return the stack name that Compose makes from the name of a directory. It may be empty."""
-    return re.sub(r"[^a-z0-9_-]", "", directory.lower()).lstrip("_-")

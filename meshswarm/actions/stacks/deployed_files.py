@@ -8,22 +8,25 @@ first one, and run on its data.
 import contextlib
 import json
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from meshswarm.actions.stacks.changes import removed_by
 from meshswarm.actions.user_folders import state_home
-from meshswarm.client import Client
-from meshswarm.compose.project import Project
-from meshswarm.compose.stack_name import normalised
+from meshswarm.compose.default_names import normalised
 from meshswarm.errors import Conflict
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.view import Table, View
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+    from meshswarm.compose.project import Project
 
 KEPT = 1_000
 """The number of stacks that are remembered; the oldest are forgotten."""
 
 
-async def check_project(client: Client, spec: StackSpec, project: Project) -> None:
+async def check_project(client: "Client", spec: StackSpec, project: "Project") -> None:
     """Raise `Conflict` if this stack runs another project of this user, which still exists."""
+    from meshswarm.actions.stacks.changes import removed_by  # loads the Compose reader
 
     if (stack := (await client.read(Table.STACKS)).stacks.get(spec.name)) is None:
         return
@@ -35,17 +38,23 @@ async def check_project(client: Client, spec: StackSpec, project: Project) -> No
         raise
 
 
-def note_project(view: View, name: str, project: Project) -> None:
+def note_project(view: View, name: str, project: "Project") -> None:
     """Note that this stack was deployed from the project's file."""
     if (stack := view.stacks.get(name)) is not None:
         remember(_record(), stack, project)
+
+
+def deployed_from(stack: Stack) -> Path | None:
+    """Return the folder from which this user last deployed the stack, if its file still exists."""
+    file = _remembered(_record()).get(_key(stack))
+    return Path(file).parent if file is not None and Path(file).is_file() else None
 
 
 def _record() -> Path:
     return state_home() / "deployed-files.json"
 
 
-def refuse_other_project(record: Path, stack: Stack, project: Project) -> None:
+def refuse_other_project(record: Path, stack: Stack, project: "Project") -> None:
     """Raise `Conflict` if the stack runs another existing project of this user.
 
     This concerns only stacks that are named after their folder, since two folders can have the same
@@ -65,7 +74,7 @@ def refuse_other_project(record: Path, stack: Stack, project: Project) -> None:
         )
 
 
-def remember(record: Path, stack: Stack, project: Project) -> None:
+def remember(record: Path, stack: Stack, project: "Project") -> None:
     """Note that the stack was deployed from this project's file."""
     known = _remembered(record)
     known.pop(_key(stack), None)

@@ -1,0 +1,65 @@
+"""Turn the short name of a Compose file, such as `web` or `web.2`, into the full name."""
+
+from collections.abc import Callable, Iterator
+
+from meshswarm.actions.stacks.folder import Folder, find_folder
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.store.view import Table, View
+
+TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
+"""The tables that `full_name` needs. Without the jobs, it finds only services."""
+
+MIN_ID_LENGTH = 5
+"""In a project, shorter words are not taken for the beginning of an id in another stack."""
+
+
+def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_folder) -> str:
+    """Return the full name of the service or job that `text` means, with its `.SLOT` if it has one.
+
+    An exact name wins. Otherwise only the stack of `folder` counts, which is by default that of the
+    working directory. Outside all projects, the name must be unique in the cluster. Text that
+    matches nothing is returned as it is, since it may be an id.
+
+    :raises Conflict: if several stacks have the name, or the stack runs another folder's project.
+    :raises NotFound: if the name exists only outside the folder's stack.
+    """
+    names = (text, text.rpartition(".")[0])
+    if any(name in view.service_ids or name in view.job_ids for name in names):
+        return text
+    stacks = sorted({stack for name in names for stack in _stacks_with(view, name)})
+    by_id = _stacks_by_id(view, text.rpartition(".")[2])
+    if not stacks and not by_id:
+        return text
+    candidates = [f"{stack}_{text}" for stack in stacks]
+    if (here := folder()) is None:
+        if len(stacks) > 1:
+            raise Conflict(
+                f"{len(stacks)} stacks have {text!r}: {', '.join(candidates)}",
+                hint="use the full name, or go to the project's folder",
+            )
+        return candidates[0] if stacks else text
+    if here.stack not in stacks and (stacks or by_id != {here.stack}):
+        raise NotFound(
+            f"this project's stack {here.stack} has no service {text!r}",
+            hint=f"other stacks need the full name: {', '.join(candidates) or 'STACK_SERVICE'}",
+        )
+    here.is_source(view)
+    return f"{here.stack}_{text}" if stacks else text
+
+
+def _stacks_with(view: View, name: str) -> Iterator[str]:
+    for table in (view.services, view.jobs):
+        for row in table.values():
+            if row.spec.stack and row.spec.name == f"{row.spec.stack}_{name}":
+                yield row.spec.stack
+
+
+def _stacks_by_id(view: View, text: str) -> set[str | None]:
+    """Return the stacks in which a short word, such as `db`, happens to begin an id."""
+    if not 0 < len(text) < MIN_ID_LENGTH:
+        return set()
+    return {
+        *(row.spec.stack for key, row in view.services.items() if key.startswith(text)),
+        *(row.spec.stack for key, row in view.jobs.items() if key.startswith(text)),
+        *(row.stack for key, row in view.tasks.items() if key.startswith(text)),
+    }

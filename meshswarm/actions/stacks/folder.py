@@ -1,0 +1,111 @@
+"""Find the stack that commands mean in the working directory."""
+
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from attrs import frozen
+
+from meshswarm.actions.stacks.deployed_files import deployed_from
+from meshswarm.compose.default_names import NAMES, OVERRIDES, normalised
+from meshswarm.errors import Conflict
+from meshswarm.store.view import View
+
+_MAX_GLANCE_BYTES = 1 << 20
+_SETTINGS = ("COMPOSE_FILE", "COMPOSE_ENV_FILES", "COMPOSE_PROJECT_NAME")
+_PLAIN_NAME = re.compile(rb"^name: +([a-z][a-z0-9_-]*)\s*\n(?=\w|\Z)", re.MULTILINE)
+_OTHER_TOP_LINE = re.compile(rb"^(?:name\b|[^\w\s#])", re.MULTILINE)
+_SERVICES = re.compile(rb"^services:", re.MULTILINE)
+
+
+@frozen
+class Folder:
+    """A project on this host, and the name of its stack."""
+
+    stack: str
+    path: Path | None = None
+    """None if the user has named the stack, so that no folder can be mistaken for another."""
+
+    def is_source(self, view: View) -> bool:
+        """Return whether the stack is known to run this project. `view` needs the stacks.
+
+        :raises Conflict: if this user deployed the stack from another folder, which still exists.
+        """
+        if self.path is None:
+            return True
+        stack = view.stacks.get(self.stack)
+        source = deployed_from(stack) if stack is not None else None
+        if source is not None and source.resolve() != self.path.resolve():
+            raise Conflict(
+                f"stack {self.stack} runs the project of another folder",
+                details=[f"it was deployed from {source}", f"this is {self.path}"],
+                hint=f"go to that folder, or use full names such as {self.stack}_SERVICE, "
+                f"or `meshswarm compose -p {self.stack} COMMAND`",
+            )
+        return source is not None
+
+
+def find_folder(
+    files: Sequence[str] | None = None,
+    name: str | None = None,
+    env_files: Sequence[str] | None = None,
+) -> Folder | None:
+    """Return the project that `deploy` would take with these options; None outside all projects.
+
+    The Compose reader is slow to import, so it is used only if the name is not plain to see.
+
+    :raises Invalid: if the project's files do not give a valid name.
+    """
+    if name := name or os.environ.get("COMPOSE_PROJECT_NAME"):
+        return Folder(name)
+    try:
+        here = Path.cwd()
+    except FileNotFoundError:  # the working directory was deleted
+        return None
+    if not (files or env_files or any(map(os.environ.get, _SETTINGS)) or _has_settings(here)):
+        path = next((one for one in (here, *here.parents) if _first(one, NAMES)), None)
+        if path is None:
+            return None
+        if name := _plain_name(path):
+            return Folder(name, path)
+    from meshswarm.actions.stacks.project import find_project, read
+    from meshswarm.compose.stack_name import name_of
+
+    project = find_project(files=files, env_files=env_files)
+    return Folder(name_of(project, read), Path(project.directory))
+
+
+def _plain_name(folder: Path) -> str | None:
+    """Return the name of the folder's stack, or None if only the Compose reader can tell."""
+    name = normalised(folder.name)
+    for file in filter(None, (_first(folder, NAMES), _first(folder, OVERRIDES))):
+        text = _glance(file) or b""
+        if not _SERVICES.search(text) or _OTHER_TOP_LINE.search(_PLAIN_NAME.sub(b"", text, 1)):
+            return None
+        if found := _PLAIN_NAME.search(text):
+            name = found[1].decode()
+    return None if _has_settings(folder) or name in ("null", "true", "false") else name
+
+
+def _has_settings(folder: Path) -> bool:
+    """Return whether `.env` of the folder may choose the files or the name of a project."""
+    if (file := _first(folder, [".env"])) is None:
+        return False
+    text = _glance(file)
+    return text is None or any(one.encode() in text for one in _SETTINGS)
+
+
+def _first(folder: Path, names: Sequence[str]) -> Path | None:
+    paths = (folder / name for name in names)
+    return next((one for one in paths if os.access(one, os.F_OK) and not one.is_dir()), None)
+
+
+def _glance(path: Path) -> bytes | None:
+    """Return the file's bytes, or None if it is unreadable, large or in UTF-16."""
+    try:
+        with path.open("rb") as file:
+            text = file.read(_MAX_GLANCE_BYTES)
+    except OSError:
+        return None
+    return None if len(text) == _MAX_GLANCE_BYTES or b"\0" in text else text
