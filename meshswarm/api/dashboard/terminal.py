@@ -46,7 +46,7 @@ async def _page(request: Request) -> Response:
     caller, view = caller_of(request, RUNNING_COMMANDS), backend_of(request).view
     task = view.find_task(request.path_params["task"])
     node = view.nodes.get(task.node_id) if task.node_id else None
-    host = node.name if node else "no host"
+    host = node.name if node else "no node"
     name = f"{task.service_name}.{task.slot or host}"
     return page(
         request, caller, "terminal.html", task=task, name=name, host=host, packages=packages

@@ -68,7 +68,7 @@ async def test_what_if_draws_the_forecast_and_follows_the_question(dev, chromium
         await expect(page.locator("#moves .note")).to_contain_text("shop_db.1 stays down")
         verdicts = ["no outage", "1 stays down", "no outage"]
         await expect(page.locator("#others li > :last-child")).to_have_text(verdicts)
-        await page.get_by_label("Host").select_option("n3")
+        await page.get_by_label("Node").select_option("n3")
         await page.get_by_label("Event").select_option("is drained")
         await expect(answer).to_have_text("No service has an outage.")
         assert page.url.endswith("?drain=n3")

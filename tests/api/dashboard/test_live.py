@@ -76,7 +76,7 @@ async def test_browsers_share_one_drawing_and_a_slow_one_gets_the_whole_page(tmp
         ("/ui/?show=sad", 400, "There is no filter"),
         ("/ui/?page=-1", 400, "is not the number of a page"),
         ("/ui/?q=" + "x" * 257, 400, "256 characters at most"),
-        ("/ui/hosts/%3Cb%3E", 404, "There is no host &lt;b&gt;."),
+        ("/ui/hosts/%3Cb%3E", 404, "There is no node &lt;b&gt;."),
         ("/ui/jobs/gone", 404, "There is no job gone."),
         ("/ui/live/other", 404, "there is no such page"),
     ],

@@ -20,13 +20,13 @@ pytestmark = pytest.mark.browser
 RACKS = evolve(LED, leader="rack1-01", voters=tuple(f"rack1-0{n}" for n in range(1, 6)))
 
 STATES = (
-    (empty, LED, {"empty": ("/ui/", "Nothing runs here yet. 5 hosts are ready.")}),
+    (empty, LED, {"empty": ("/ui/", "Nothing runs here yet. 5 nodes are ready.")}),
     (
         calm,
         LED,
         {
-            "calm": ("/ui/", "All is well. 14 services run on 5 hosts."),
-            "calm-hosts": ("/ui/hosts", "All 5 hosts are up. They have 25 tasks."),
+            "calm": ("/ui/", "All is well. 14 services run on 5 nodes."),
+            "calm-hosts": ("/ui/hosts", "All 5 nodes are up. They have 25 tasks."),
         },
     ),
     (calm, LOST, {"no-majority": ("/ui/", "There is no majority: 1 of 3 managers answers.")}),
@@ -37,7 +37,7 @@ STATES = (
             "overview": ("/ui/", "minutes. The other 13 services run."),
             "service": ("/ui/services/shop_web", "is on its way to revision 8. All 4 replicas"),
             "service-down": ("/ui/services/media_thumbs", "media_thumbs has been down for"),
-            "hosts": ("/ui/hosts", "ago. 4 of 5 hosts are up."),
+            "hosts": ("/ui/hosts", "ago. 4 of 5 nodes are up."),
             "host": ("/ui/hosts/cellar", "cellar is well, and leads. It has 9 tasks."),
             "host-down": ("/ui/hosts/garage", "Its 5 tasks already run elsewhere."),
             "missing": ("/ui/services/gone", "There is no service gone."),

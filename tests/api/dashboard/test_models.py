@@ -66,7 +66,7 @@ def test_a_lost_host_is_the_answer_if_every_service_runs():
         "shed went down AGE ago. Every service runs.",
         "Its 5 tasks already run elsewhere.",
     ]
-    assert ("warn", "1 host down") == flag(scene(home))
+    assert ("warn", "1 node down") == flag(scene(home))
 
 
 def test_services_with_one_cause_name_it_and_others_are_only_counted():
@@ -93,7 +93,7 @@ def test_a_crashed_replica_has_its_last_words_and_its_next_start():
 
 @pytest.mark.parametrize(
     ("times", "answer"),
-    [(1, "All is well. 1 service runs on 5 hosts."), (2, "web keeps crashing.")],
+    [(1, "All is well. 1 service runs on 5 nodes."), (2, "web keeps crashing.")],
 )
 def test_a_replica_that_runs_between_crashes_is_not_well(times, answer):
     home, web = with_web()
@@ -111,7 +111,7 @@ def test_replicas_without_room_offer_the_number_that_fits():
     home, web = with_web(replicas=3)
     home.task(web, 3, reason=Reason.NO_SUITABLE_NODE, message="5 nodes lack memory")
     command = "meshswarm service scale web=2"
-    assert ("short", "No host fits", "5 nodes lack memory", command) == row(home)
+    assert ("short", "No node fits", "5 nodes lack memory", command) == row(home)
 
 
 def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():

@@ -91,14 +91,14 @@ def _says(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     if found := about_hosts(hosts, scene.quorum):
         up = sum(not host.is_down for host in hosts)
         details = [Sentence(Tone.OK, (), found[0].rest)] if found[0].rest else []
-        first = evolve(found[0], rest=f"{up:,} of {counted(len(hosts), 'host')} are up.")
+        first = evolve(found[0], rest=f"{up:,} of {counted(len(hosts), 'node')} are up.")
         first = evolve(first, tone=Tone.DOWN) if up < len(hosts) else first
         return [first, *details, *found[1:]]
     if not hosts:
-        return [Sentence(Tone.OFF, ("No host has reported yet.",))]
+        return [Sentence(Tone.OFF, ("No node has reported yet.",))]
     tiles = [tile for host in hosts for tile in host.tiles]
     failing = sum(tile.tone is Tone.WARN for tile in tiles)
-    lead = "The host is up." if len(hosts) == 1 else f"All {len(hosts):,} hosts are up."
+    lead = "The node is up." if len(hosts) == 1 else f"All {len(hosts):,} nodes are up."
     rest = f"{'It has' if len(hosts) == 1 else 'They have'} {counted(len(tiles), 'task')}"
     trouble = f", and {counted(failing, 'is', 'are')} in trouble." if failing else "."
     return [Sentence(Tone.OK, (lead,), rest + trouble)]

@@ -154,7 +154,7 @@ def flag(scene: Scene) -> tuple[Tone, str]:
     if backups.is_held(scene.survey.view):
         return Tone.WARN, "on hold"
     down = sum(node.state is NodeState.DOWN for node in scene.survey.view.nodes.values())
-    return (Tone.WARN, f"{counted(down, 'host')} down") if down else (Tone.OK, "")
+    return (Tone.WARN, f"{counted(down, 'node')} down") if down else (Tone.OK, "")
 
 
 def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
@@ -181,7 +181,7 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         details = [Sentence(Tone.OK, (), first.rest)] if first.rest else []
         return [evolve(first, rest=_the_others(survey)), *details, *of_hosts[1:]]
     if not survey.listed and not survey.view.jobs:
-        ready = counted(len(hosts), "host is", "hosts are")
+        ready = counted(len(hosts), "node is", "nodes are")
         return [Sentence(Tone.OK, ("Nothing runs here yet.",), f"{ready} ready.")]
     if not survey.listed:
         waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
@@ -192,7 +192,7 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         verb = " is starting." if len(waiting) == 1 else " are starting."
         return [Sentence(Tone.MOVE, (*names, verb), _the_others(survey))]
     runs = counted(len(survey.listed), "service runs", "services run")
-    found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'host')}.")]
+    found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'node')}.")]
     if changing:
         names = listed([service_link(state.name) for state in changing])
         verb = " is changing." if len(changing) == 1 else " are changing."

@@ -37,7 +37,7 @@ WAITS = {
 """The reasons that pass by themselves. A wait is not a failure."""
 
 TROUBLES = {
-    Reason.NO_SUITABLE_NODE: "No host fits",
+    Reason.NO_SUITABLE_NODE: "No node fits",
     Reason.IMAGE_NOT_FOUND: "Image not found",
     Reason.PULL_FAILED: "Pull failed",
     Reason.COMMAND_NOT_FOUND: "Command not found",

@@ -307,7 +307,7 @@ def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
         periods = [str(period).replace("`", "") for period in setting.schedule]
         yield Fact("Autoscaling", [_limits(setting), *targets, *periods])
     ports = [
-        f"{port.published or 'any'} → {port.inside} on {'every' if port.is_ingress else 'its'} host"
+        f"{port.published or 'any'} → {port.inside} on {'every' if port.is_ingress else 'its'} node"
         for port in task.ports
     ]
     yield Fact("Ports", ports)
