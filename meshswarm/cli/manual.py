@@ -18,6 +18,8 @@ from meshswarm.errors import NotFound
 PARTS = {
     "Start": (
         "start",
+        "tutorial",
+        "concepts",
         "hosts",
         "from-swarm",
     ),
