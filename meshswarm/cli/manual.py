@@ -68,6 +68,7 @@ PARTS = {
     ),
     "Reference": (
         "commands",
+        "attributes",
         "settings",
         "json",
         "limits",

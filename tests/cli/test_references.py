@@ -18,7 +18,7 @@ def test_a_reference_is_up_to_date(page: Path) -> None:
 
 def test_every_compose_attribute_has_a_row() -> None:
     rows = [line for line in markdown().splitlines() if line.startswith("| `")]
-    assert len(rows) == len(TABLE)
+    assert sum(len(row.split(" | ")[0].split(", ")) for row in rows) == len(TABLE)
 
 
 def _inner() -> dict[str, int]:

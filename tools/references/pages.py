@@ -13,7 +13,7 @@ DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"
 
 GENERATED: dict[Path, Callable[[], str]] = {
     DOCS / "commands.md": commands.markdown,
-    DOCS / "compose.md": compose.markdown,
+    DOCS / "attributes.md": compose.markdown,
     DOCS / "json.md": json_keys.markdown,
     DOCS / "limits.md": limits.markdown,
     DOCS / "metrics.md": metrics.markdown,

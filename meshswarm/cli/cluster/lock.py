@@ -37,7 +37,7 @@ def lock(
     """Let restarted managers wait for a key, and print it.
 
     The key is printed only once, and is on no disk. Without it, a restarted manager cannot read its
-    data: `meshswarm help operations` says what to do then.
+    data: `meshswarm help security` says what to do then.
 
     Example: `meshswarm cluster lock > unlock.key`
     """

@@ -1,5 +1,7 @@
 """Print the attribute table as a reference for users."""
 
+from itertools import groupby
+
 from meshswarm.compose.attributes.attribute import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.errors import NotFound
@@ -37,17 +39,23 @@ def _row(attribute: Attribute) -> dict[str, object]:
 
 
 def markdown() -> str:
-    """Return the attributes as a table for each part of a file, for the manual."""
+    """Return the attributes as a table for each part of a file, for the manual.
+
+    Neighbouring attributes with the same support and meaning share a row.
+    """
     parts: dict[str, list[str]] = {}
-    for path, attribute in TABLE.items():
-        top, _, below = path.partition(".*.")
-        row = _row(attribute)
-        meaning = str(row["meaning"]).replace("|", "\\|")
-        line = f"| `{below or path}` | {row['support']} | {meaning} |"
-        parts.setdefault(top if below else "", []).append(line)
+    for (top, support, meaning), paths in groupby(TABLE, _part_and_cells):
+        names = ", ".join(f"`{path.removeprefix(f'{top}.*.')}`" for path in paths)
+        parts.setdefault(top, []).append(f"| {names} | {support} | {meaning} |")
     head = "| Attribute | Works | Meaning |\n| --- | --- | --- |"
     tables = (
         f"### {f'Under `{top}`' if top else 'The file'}\n\n{head}\n" + "\n".join(lines)
         for top, lines in parts.items()
     )
     return "\n\n".join(tables) + "\n"
+
+
+def _part_and_cells(path: str) -> tuple[str, str, str]:
+    top, _, below = path.partition(".*.")
+    row = _row(TABLE[path])
+    return top if below else "", str(row["support"]), str(row["meaning"]).replace("|", "\\|")
