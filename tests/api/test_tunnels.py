@@ -24,7 +24,7 @@ from meshswarm.model.credential import CredentialKind
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from tests.support.browser import browsing
 from tests.support.http_api import new_client, new_secret, serving
-from tests.support.managers import Managers, managers
+from tests.support.managers import Managers, managers, until
 from tests.support.patience import PATIENCE_S
 
 
@@ -88,6 +88,24 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
             await credential_calls.end(client, client.member_id, [credential_calls.id_of(link)])
             await third.read()
             assert 401 == (await http.get("/ui/echo")).status_code
+
+
+async def test_a_tunnel_opens_before_the_server_has_loaded(tmp_path):
+    reported: list[str] = []
+    async with (
+        managers(tmp_path, count=1) as cluster,
+        serving(cluster.members[0]) as backend,
+        viewer_of(cluster) as client,
+        forwarded(client, reported) as http,
+    ):
+        tunnels = backend.manager.http_tunnels
+
+        async def serve_late(*arguments, serve=tunnels.serve):
+            await until(lambda: reported)
+            await serve(*arguments)
+
+        tunnels.serve = serve_late
+        assert 200 == (await http.get("/healthz")).status_code
 
 
 async def test_a_manager_without_a_connection_is_tried_last(tmp_path, monkeypatch):

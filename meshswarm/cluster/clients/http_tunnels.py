@@ -7,7 +7,7 @@ request in it has to log in, as the client that opened the tunnel.
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.ids import NodeId
@@ -36,7 +36,7 @@ class HttpTunnels:
     async def _tunnel(self, request: Request) -> AsyncIterator[Chunk]:
         """Yield an empty chunk once the tunnel is open, then the bytes of the HTTP server."""
         name, own = _name_of(request), self._open.setdefault(request.peer.id, {})
-        if self.serve is None:
+        if (serve := self.serve) is None:
             raise Unavailable("this manager serves no HTTP: `[http] enabled` is false")
         if len(own) >= MAX_TUNNELS:
             raise Unavailable(f"{request.peer.name} has {MAX_TUNNELS} tunnels, the most allowed")
@@ -47,8 +47,13 @@ class HttpTunnels:
         own[name] = ours
         loop = asyncio.get_running_loop()
         try:
-            await self.serve(theirs, request.peer)
-            yield Chunk()
+            # The first connection loads the HTTP server, which can take longer than a client waits
+            # for this answer. The socket holds the request meanwhile.
+            with ExitStack() as unserved:
+                unserved.enter_context(theirs)
+                yield Chunk()
+                unserved.pop_all()
+            await serve(theirs, request.peer)
             with suppress(ConnectionResetError):  # the server closed with unread input
                 while data := await loop.sock_recv(ours, PIECE_BYTES):
                     yield Chunk(None, (data,))
