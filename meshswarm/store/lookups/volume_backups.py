@@ -3,7 +3,9 @@
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState
+from meshswarm.model.service import Mode
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_backup import BackupSource, BackupSpec
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using, title_of, transfer_using
 from meshswarm.store.lookups.volumes import places_of, refuse_path, refuse_slot
@@ -19,6 +21,22 @@ def holders(view: View, volume: str) -> list[NodeId]:
     held = {places_of(row).get(volume) for row in view.held_volumes.values()}
     found = sorted(node_id for node_id in held if node_id is not None)
     return found or [one for one in sorted(view.nodes) if tasks_using(view, one, [volume])]
+
+
+def present_holders(view: View, volume: str) -> list[NodeId]:
+    """Return the holders without those of slots that were scaled away, if any other is left."""
+    rows = (row for row in view.held_volumes.values() if not _is_scaled_away(view, row))
+    held = {places_of(row).get(volume) for row in rows}
+    return sorted(filter(None, held)) or holders(view, volume)
+
+
+def _is_scaled_away(view: View, row: HeldVolumes) -> bool:
+    """Return whether the service has all its replicas in other slots than that of the row."""
+    service = view.service_named(row.service)
+    if service is None or service.spec.mode is not Mode.REPLICATED:
+        return False
+    filled = {str(task.slot) for task in view.tasks_of(service.id) if task.is_live}
+    return row.slot not in filled and len(filled) >= service.spec.replicas
 
 
 def is_lost(view: View, node_id: NodeId) -> bool:
@@ -44,7 +62,9 @@ def node_with(view: View, volume: str, named: str | None, option: str) -> NodeId
 
 def source_of(view: View, spec: BackupSpec, option: str) -> BackupSource:
     """Return the request for this backup. Raises `Unavailable` for obstacles that may pass soon."""
-    node_id = node_with(view, spec.volume, spec.node, option)
+    refuse_path(spec.volume)
+    used = [] if spec.node else present_holders(view, spec.volume)
+    node_id = used[0] if len(used) == 1 else node_with(view, spec.volume, spec.node, option)
     if is_lost(view, node_id):
         refusal = NodeDown if node_id in view.nodes else Conflict
         raise refusal(f"{spec.volume} is on {name_of(view, node_id)}, which is down")

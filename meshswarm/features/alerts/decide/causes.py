@@ -8,7 +8,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.jobs import last_result
-from meshswarm.store.lookups.volume_backups import holders
+from meshswarm.store.lookups.volume_backups import present_holders
 from meshswarm.store.view import View
 
 FRESH_MS = 300_000
@@ -89,5 +89,5 @@ class Causes:
     def _of_backup(self, spec: BackupSpec) -> Iterator[str | None]:
         if self._lost:
             named = [self._view.node_ids.get(name) for name in (spec.node, spec.to) if name]
-            found = [] if spec.node else holders(self._view, spec.volume)
+            found = [] if spec.node else present_holders(self._view, spec.volume)
             yield from (self._lost.get(one) for one in (*found, *named) if one)
