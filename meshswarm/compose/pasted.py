@@ -16,6 +16,8 @@ from meshswarm.errors import Invalid
 
 FILE = "compose.yml"
 
+UNNAMED = f"{FILE}: the stack has no name; type one, or write `name:` in the file"
+
 _FOLDER = "/(-)"
 """Stands for the project's folder. Its name gives no name for the stack."""
 
@@ -59,7 +61,7 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
 
 def _reworded(detail: str) -> str:
     if _NO_NAME in detail:
-        return f"{FILE}: the stack has no name; type one, or write `name:` in the file"
+        return UNNAMED
     return detail.replace(f"{_FOLDER}/", "").replace(_FOLDER, ".")
 
 

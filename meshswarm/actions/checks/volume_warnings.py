@@ -67,7 +67,7 @@ def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
 
 def _shared(specs: Iterable[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence about the services whose replicas on one node write to the same volume."""
-    found = [(spec, names) for spec in specs if (names := _written_together(spec))]
+    found = [(spec, names) for spec in specs if (names := written_together(spec))]
     if not found:
         return
     names = [name for _, several in found for name in several]
@@ -84,7 +84,7 @@ def _shared(specs: Iterable[ServiceSpec]) -> Iterator[str]:
     )
 
 
-def _written_together(spec: ServiceSpec) -> list[str]:
+def written_together(spec: ServiceSpec) -> list[str]:
     """Return the volumes to which several replicas of the service would write on one node."""
     if spec.mode.is_global or spec.replicas < 2:
         return []

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Mapping
 
-from attrs import Factory, field, frozen
+from attrs import Factory, evolve, field, frozen
 from attrs.validators import in_
 
 from meshswarm.api.dashboard.verbs import VERBS
@@ -25,6 +25,10 @@ class Button:
     """The question before the button posts, in place of the verb's own."""
     number: str = ""
     """The field whose number the user may change beside the question."""
+    if_none: str = ""
+    """The warning beside the question while that number is 0."""
+    if_several: str = ""
+    """The warning beside the question while that number is above 1."""
 
     @property
     def command(self) -> str:
@@ -35,6 +39,13 @@ class Button:
     def asks(self) -> str:
         """Return the question before the button posts; empty to post at once."""
         return self.question or VERBS[self.verb].question.format_map(self.fields)
+
+    def as_advice(self) -> "Button":
+        """Return this remedy as the advised step, unless it has a harm to ask about.
+
+        A rollback asks only to show its changes: as a remedy it replaces a revision that fails.
+        """
+        return evolve(self, is_advised=not self.asks or self.verb == "service-rollback")
 
     def is_for(self, access: Access) -> bool:
         """Return whether a client with this access may use the button."""

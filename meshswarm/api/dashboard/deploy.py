@@ -79,6 +79,8 @@ async def _plan(request: Request) -> Response:
         async def take(kind: str, value: Any) -> None:
             if kind == "notice":
                 said.append(str(value) if value.level is Level.HINT else value.text)
+            elif kind == "unnamed":
+                await push(_shown(caller, "unnamed"))
             else:
                 _check_stack(caller, value["stack"])
                 await push(_shown(caller, "plan", notes=_notes(said[:MAX_NOTES]), **_drawn(value)))

@@ -14,6 +14,7 @@ from meshswarm.actions.logs.gaps import REMOVED, gap_text, kept_lines, why_unrea
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
+from meshswarm.control.explain.why import silent_node
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
@@ -57,6 +58,8 @@ class _Feed:
         self.looked_at: object = None
         """The table of tasks from which `readers` was last updated, to notice when it changes."""
         self.is_refused = False
+        self.silent: set[str] = set()
+        """The names of the nodes whose silence the feed has noted."""
 
     def add(self, at_ms: int, replica: str, text: str, kind: str = "note") -> None:
         shown = _CONTROL.sub("", text[:MAX_LINE_CHARS]) + "…" * (len(text) > MAX_LINE_CHARS)
@@ -109,6 +112,8 @@ class Logs:
                     if feed.browsers:
                         self._follow(readers, feed, view, tasks)
                         await self._backend.feed.turns.next(0.5)
+                for feed in self._feeds.values():
+                    _note_silence(feed, view)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(LOOK_S if self._feeds else None):
                         await self._opened.wait()
@@ -166,6 +171,15 @@ class Logs:
             await asyncio.sleep(RETRY_S)
         if since_ms is None:
             _fill_gap(feed, self._backend.view, task, why)
+
+
+def _note_silence(feed: _Feed, view: View) -> None:
+    """Add a note for each node that has fallen silent. Its readers wait for its return."""
+    tasks = filter(None, map(view.tasks.get, feed.readers))
+    nodes = (silent_node(view, task) for task in tasks if not task.status.state.is_terminal)
+    before, feed.silent = feed.silent, {node.name for node in nodes if node}
+    for name in sorted(feed.silent - before):
+        feed.add(now_ms(), "", f"{name} does not answer, so the output there cannot be read")
 
 
 def _fill_gap(feed: _Feed, view: View, task: Task, why: str) -> None:

@@ -71,13 +71,15 @@ VERBS: Mapping[str, Verb] = {
     "job-pause": Verb("job pause {job}", "The schedule of {job} is paused.", waits=False),
     "job-resume": Verb("job resume {job}", "The schedule of {job} goes on.", waits=False),
     "job-cancel": Verb(
-        "job cancel {job}", "{job} is cancelled.", question="Stop all runs of {job}?"
+        "job cancel {job}",
+        "{job} is cancelled.",
+        question="Stop all runs of {job}? Their work stays unfinished.",
     ),
     "node-drain": Verb(
         "node drain {node}",
         "Tasks move off {node}.",
         _ADMIN,
-        question="Move all tasks off {node}?",
+        question="Move all tasks off {node}? A service with one replica may be down meanwhile.",
     ),
     "node-pause": Verb("node pause {node}", "{node} takes no new tasks.", _ADMIN, waits=False),
     "node-activate": Verb("node activate {node}", "{node} takes tasks again.", _ADMIN, waits=False),

@@ -15,7 +15,8 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import node_name
 from meshswarm.compose.load import Loaded
-from meshswarm.compose.pasted import load_pasted
+from meshswarm.compose.pasted import UNNAMED, load_pasted
+from meshswarm.errors import Invalid
 from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.formats.wording import count
 from meshswarm.store.view import View
@@ -23,7 +24,13 @@ from meshswarm.store.view import View
 
 def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the plan: a row for each service of the stack, and the forecast of the change."""
-    loaded = _loaded(order)
+    try:
+        loaded = _loaded(order)
+    except Invalid as error:
+        if list(error.details) != [UNNAMED]:
+            raise
+        yield "unnamed", None
+        return
     warn(options.on_notice, loaded.warnings)
     found = ask(options, lambda client: plan_stack(client, loaded, tell=options.on_notice))
     made, foreseen, states = found.changes, found.forecast, found.dry_run

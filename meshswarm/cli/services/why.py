@@ -14,6 +14,7 @@ from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.client import Client
+from meshswarm.control.explain.ways_out import without_ways
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.control.explain.why import why as explain
 from meshswarm.control.explain.why_job import JobReport, why_job
@@ -110,7 +111,7 @@ def in_lines(report: WhyReport, moment_ms: int, written: "LastLines") -> Iterato
         where = "" if slot.node is None else f" on {slot.node}"
         since = "" if not slot.since_ms else f" for {age(slot.since_ms, moment_ms)}"
         yield ""
-        said = f": {slot.message}" if slot.message else ""
+        said = f": {without_ways(slot.message, report.summary)}" if slot.message else ""
         yield f"{_name(report, slot)} {state}{where}{since}{said}"
         for node, reasons in slot.refusals.items():
             yield f"  {node} {', and '.join(reasons) or 'could take it'}"

@@ -1,6 +1,6 @@
 """List the ways out of an outage in the order of their harm: wait, standby, backup, empty start."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Literal
 
@@ -79,6 +79,15 @@ def tell_outage(view: View, outage: Outage | None) -> list[str]:
         lines.append(f"  {number}. {way.text}")
         lines += [f"     {way.command}"] if way.command else []
     return lines
+
+
+def without_ways(message: str, commands: Iterable[str]) -> str:
+    """Return a task's message without the clauses that advise one of these commands.
+
+    Below the ordered ways out, a single way would read as the advised one.
+    """
+    ends = tuple(f": {one}" for one in map(str.strip, commands) if one.startswith("meshswarm "))
+    return "; ".join(clause for clause in message.split("; ") if not clause.endswith(ends))
 
 
 def _waiting(view: View, outage: Outage) -> Iterator[Way]:

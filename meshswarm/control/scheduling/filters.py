@@ -15,6 +15,7 @@ from attrs import frozen
 from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.port_clashes import needs_forwarding, taken_port
+from meshswarm.formats.wording import size
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
 from meshswarm.model.placement import Affinity
 from meshswarm.model.powers import forbidden_in, powers_of
@@ -174,7 +175,7 @@ def has_memory(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | N
     wanted = spec.reservations.memory_bytes
     if wanted == 0 or load.memory_bytes + wanted <= node.description.resources.memory_bytes:
         return None
-    return _has(f"less than {wanted / (1 << 20):g} MiB of memory unreserved")
+    return _has(f"less than {size(wanted).replace('.0 ', ' ')} of memory unreserved")
 
 
 def has_ports(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal | None:

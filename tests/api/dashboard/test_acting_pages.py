@@ -109,6 +109,9 @@ async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium
     async with browsing(chromium, socket_of(dev)) as page:
         await page.goto("/ui/deploy")
         answer, file = page.locator("#answer h1"), page.get_by_label("Compose file")
+        await file.fill("services:\n  a:\n    image: a")
+        await expect(answer).to_contain_text("Give the stack a name.")
+        await expect(page.locator("#numbers")).to_have_text("1 2 3")
         await file.fill("name: edge\nservices:\n  a:\n    image: a\n    env_file: <b>.env\n")
         await expect(answer).to_have_text("This cannot be deployed: compose.yml has an error.")
         await expect(page.locator(".note")).to_contain_text("`<b>.env` cannot be read")

@@ -11,13 +11,17 @@ from meshswarm.api.metrics.facts import Facts
 from meshswarm.api.metrics.table import SECTIONS
 from meshswarm.cli.alerts.rows import status
 from meshswarm.cli.doctor.data_checks import check_backups, check_outages
+from meshswarm.cli.services.why import in_lines
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import why
+from meshswarm.errors import Invalid
 from meshswarm.features.alerts.decide.firing import alert_changes, firing
 from meshswarm.model.backup import PLAN, Backup, BackupPlan, Part, PartKind, Restore, RestorePhase
 from meshswarm.model.job import RunPhase
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.store.lookups.volume_backups import source_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import RunJob
 from meshswarm.store.topics.volumes import ForgetVolumes
@@ -206,3 +210,19 @@ def test_a_cluster_on_hold_stores_no_alert_and_says_so():
     assert "meshswarm backup resume" in status(view, FOUR_MS).rows[0]["message"]
     assert "meshswarm backup resume" in next(check_backups(view, FOUR_MS)).hint
     assert "meshswarm backup resume" in str(overview(scene(view), Filter()).says[-1])
+
+
+def test_the_empty_start_is_named_only_among_the_ways_out():
+    view = lost(shop())
+    lines = in_lines(why(view, view.find_service("shop_db"), FOUR_MS), FOUR_MS, {})
+    assert 1 == "".join(lines).count("volume forget")
+    (row,) = service_page(scene(view), "shop_db").rows
+    assert row.detail.endswith("because its volume shop_data is there")
+
+
+def test_a_backup_saves_the_volume_of_the_replica_that_is_left():
+    hosts, spec = shop(db=f"{DB}, deploy: {{replicas: 2}}"), BackupSpec(volume="shop_data")
+    with pytest.raises(Invalid, match=r"each of a, . has a volume"):
+        source_of(hosts.view, spec, "--node")
+    hosts.deploy(VOLUME, db=f"{DB}, deploy: {{replicas: 1}}")
+    assert hosts.row("a").id == source_of(hosts.view, spec, "--node").node_id

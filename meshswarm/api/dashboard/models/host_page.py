@@ -6,6 +6,8 @@ from attrs import evolve, frozen
 
 from meshswarm.api.dashboard.buttons import Button, node_button
 from meshswarm.api.dashboard.models.hosts import (
+    OVERLOAD,
+    OVERLOADED,
     Host,
     HostList,
     about_quorum,
@@ -14,8 +16,9 @@ from meshswarm.api.dashboard.models.hosts import (
     host_of,
     hosts_of,
 )
+from meshswarm.api.dashboard.models.replicas import SILENCE, plainly
 from meshswarm.api.dashboard.models.service_page import Fact, curves_of
-from meshswarm.api.dashboard.models.services import Tile, image_of
+from meshswarm.api.dashboard.models.services import Tile, short_image
 from meshswarm.api.dashboard.models.survey import Scene, events_of
 from meshswarm.api.dashboard.models.usage import Curve, spark
 from meshswarm.api.dashboard.models.words import (
@@ -92,6 +95,7 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
         lead = (" has been ", Stress("down"), " for ", Age(node.since_ms), ".")
         rest = fate_of_tasks([host])
     elif host.word:
+        rest = OVERLOAD if host.word == OVERLOADED else rest
         lead = (
             (" is ", Stress(host.word), ".")
             if host.tone is not Tone.OFF
@@ -99,7 +103,8 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
         )
     yield Sentence(host.tone, (node.name, *lead), rest)
     facts = node.description
-    notes = (node.message, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
+    silence = SILENCE.sub(rf"it was marked as {host.word} after \1 without an answer", node.message)
+    notes = (silence, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
     yield from (Sentence(Tone.OK, (), as_sentence(note, view.node_ids)) for note in notes if note)
     live = (tile.task for tile in host.tiles if tile.task.is_live)
     if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):
@@ -114,20 +119,19 @@ def _buttons(node: Node) -> Iterator[Button]:
     elif node.state is not NodeState.DOWN:
         yield node_button("pause", "Pause: nothing new", node.name)
     if node.availability is not Availability.DRAIN:
-        question = f"Move all tasks off {node.name}?"
-        yield node_button("drain", "Drain: move all away", node.name, question)
+        yield node_button("drain", "Drain: move all away", node.name)
 
 
 def _row(scene: Scene, tile: Tile) -> TaskRow:
     task, view = tile.task, scene.survey.view
     use = scene.usage.tasks.get(task.id)
-    notes = [task.status.message] if tile.tone in (Tone.WARN, Tone.MOVE) else []
+    notes = [plainly(task.status.message)] if tile.tone in (Tone.WARN, Tone.MOVE) else []
     if task.is_live and held_by(view, task):
         notes.append("its volume is only here")
     notes += task.status.published if tile.tone is Tone.OK else ()
     return TaskRow(
         tile=tile,
-        image=image_of(view.spec_of(task).task),
+        image=short_image(view.spec_of(task).task),
         detail="; ".join(filter(None, notes)),
         spark=spark(use),
         memory=size(use.memory_bytes) if use else "",

@@ -24,6 +24,9 @@ from meshswarm.reports.wording import state_in_words
 
 MAX_IN_RAIL = 8
 
+OVERLOADED = "overloaded"
+OVERLOAD = "All processors there have been busy for minutes, so tasks may be slow."
+
 _RANKS = {tone: rank for rank, tone in enumerate((Tone.DOWN, Tone.WARN, Tone.MOVE, Tone.OFF))}
 
 _STATES = {
@@ -67,6 +70,8 @@ def host_of(scene: Scene, node: Node) -> Host:
     """Return the state of a host."""
     tiles = scene.survey.tiles.get(node.id, ())
     tone, word = _state(scene.quorum, node, has_tasks=bool(tiles))
+    if not word and scene.usage.is_overloaded(node.id):
+        tone, word = Tone.WARN, OVERLOADED
     is_leader = node.role is NodeRole.MANAGER and node.name == scene.quorum.leader
     cpu, memory = scene.usage.shares(node.id)
     role = "leader" if is_leader else node.role.value
@@ -139,10 +144,11 @@ def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
         lead = (*_links(down), " went ", Stress("down"), " ", since, " ago.")
         rest = " ".join(filter(None, (fate_of_tasks(down), _margin(quorum, down))))
         found.append(Sentence(Tone.WARN, lead, rest))
-    for word in ("silent", "unstable", "low on disk"):
+    for word in ("silent", "unstable", "low on disk", OVERLOADED):
         if some := [host for host in hosts if host.word == word]:
             verb = " is " if len(some) == 1 else " are "
-            found.append(Sentence(Tone.WARN, (*_links(some), verb, Stress(word), ".")))
+            rest = OVERLOAD if word == OVERLOADED else ""
+            found.append(Sentence(Tone.WARN, (*_links(some), verb, Stress(word), "."), rest))
     return found
 
 

@@ -68,7 +68,7 @@ def _facts(job: Job) -> Iterator[Fact]:
     if schedule:
         yield Fact("Schedule", [schedule.cron], is_code=True)
         yield Fact("Time zone", [schedule.timezone])
-        yield Fact("Concurrency", [schedule.concurrency.value])
+        yield Fact("Overlap", [schedule.concurrency.value])
     yield Fact("Networks", [use.name for use in task.networks])
     yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
     yield Fact("Placement", [str(one) for one in task.constraints], is_code=True)

@@ -15,7 +15,7 @@ from meshswarm.api.dashboard.models.hosts import (
     host_list,
     hosts_of,
 )
-from meshswarm.api.dashboard.models.idle_jobs import IdleJob, idle_jobs, row_of
+from meshswarm.api.dashboard.models.idle_jobs import IdleJob, all_jobs, row_of
 from meshswarm.api.dashboard.models.outage import about_ways
 from meshswarm.api.dashboard.models.services import Condition, ServiceState
 from meshswarm.api.dashboard.models.survey import Scene, Survey
@@ -28,6 +28,7 @@ from meshswarm.api.dashboard.models.words import (
     Tone,
     as_sentence,
     counted,
+    job_link,
     listed,
     service_link,
 )
@@ -98,7 +99,6 @@ class Overview:
     stacks: Sequence[tuple[str, int]]
     """The number of quiet services in each stack, if `rows` leaves them out."""
     jobs: Sequence[IdleJob]
-    """The jobs without a run among the services."""
     more_jobs: int
     hosts: HostList
     use: Sequence[Curve]
@@ -122,9 +122,9 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
     rows, more = rows[end - MAX_ROWS : end], max(0, len(rows) - end)
     for number, row in enumerate(rows):
         if row.button and row.condition.tone is not Tone.MOVE:
-            rows[number] = evolve(row, button=evolve(row.button, is_advised=True))
+            rows[number] = evolve(row, button=row.button.as_advice())
             break
-    jobs = idle_jobs(survey) if chosen.page == 1 and not chosen.show else []
+    jobs = all_jobs(survey) if chosen.page == 1 and not chosen.show else []
     jobs = [job for job in jobs if chosen.matches(job.spec.stack, job.spec.name)]
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
@@ -135,7 +135,7 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         rows=rows,
         more=more,
         stacks=sorted(stacks.items()),
-        jobs=[row_of(job) for job in jobs[:MANY]],
+        jobs=[row_of(job, survey) for job in jobs[:MANY]],
         more_jobs=max(0, len(jobs) - MANY),
         hosts=host_list(hosts),
         use=_use(scene.usage),
@@ -154,18 +154,20 @@ def flag(scene: Scene) -> tuple[Tone, str]:
     if backups.is_held(scene.survey.view):
         return Tone.WARN, "on hold"
     down = sum(node.state is NodeState.DOWN for node in scene.survey.view.nodes.values())
+    if not down and (jobs := scene.survey.failing_jobs):
+        return Tone.WARN, f"{counted(len(jobs), 'job')} failing"
     return (Tone.WARN, f"{counted(down, 'node')} down") if down else (Tone.OK, "")
 
 
 def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
-    """Return what is so, the worst first: services down, short or failing, hosts down, all well."""
+    """Return what is so, the worst first: trouble of services, of nodes, of jobs, or all well."""
     survey = scene.survey
     found = [
         _about_services(survey, condition)
         for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
         if survey.counts[condition]
     ]
-    of_hosts = about_hosts(hosts, scene.quorum)
+    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey)
     if outage := tell_mass_outage(survey.view):
         of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
     if stuck := [state.outage for state in survey.listed if state.outage and state.outage.is_total]:
@@ -184,6 +186,9 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         ready = counted(len(hosts), "node is", "nodes are")
         return [Sentence(Tone.OK, ("Nothing runs here yet.",), f"{ready} ready.")]
     if not survey.listed:
+        if running := sum(not run.phase.is_over for run in survey.view.runs.values()):
+            under_way = counted(running, "run of a job is", "runs of jobs are")
+            return [Sentence(Tone.OK, ("All is well.",), f"{under_way} under way.")]
         waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
         return [Sentence(Tone.OK, ("All is well.",), f"{waits} for a run.")]
     changing = [state for state in survey.listed if state.condition is Condition.CHANGING]
@@ -198,6 +203,15 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         verb = " is changing." if len(changing) == 1 else " are changing."
         found.append(Sentence(Tone.MOVE, (*names, verb)))
     return found
+
+
+def _about_jobs(survey: Survey) -> list[Sentence]:
+    """Return a sentence if the last run of any job is in trouble."""
+    jobs = survey.failing_jobs
+    names = listed([job_link(name) for name in jobs])
+    if len(jobs) > 1:
+        return [Sentence(Tone.WARN, ("The jobs ", *names, " are ", Stress("failing"), "."))]
+    return [Sentence(Tone.WARN, ("The job ", *names, *predicate(one))) for one in jobs.values()]
 
 
 def _about_backups(survey: Survey) -> list[Sentence]:

@@ -14,8 +14,9 @@ from meshswarm.control.explain.why import (
 )
 from meshswarm.control.services.crash_loops import failures, last_failure
 from meshswarm.control.services.slots import Slot
+from meshswarm.formats.wording import size
 from meshswarm.model.node import NodeState
-from meshswarm.model.service import Service
+from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.reports.wording import is_restarting, node_name
 from meshswarm.store.view import View
@@ -138,12 +139,40 @@ _SILENT_NODE = re.compile(r"^its node is (?:down|suspect): ")
 """The cause already names the host and its state."""
 
 
+SILENCE = re.compile(r"nothing was heard from it for ([\d.]+ s)")
+"""A node's message names the limit that it passed, which would contradict the age on a page."""
+
+_TALLY = re.compile(r"\d+ of \d+ slots failed(?:, more than the \d+ allowed)?: (?:\S+\.\S+: )?")
+_NO_IMAGE = re.compile(
+    r"image (\S+) (?:is not on this node and )?cannot be pulled: "
+    r"(?:manifest unknown|manifest for \S+ not found|failed to resolve [^;]*: not found)[^;]*"
+)
+
+
+def plainly(message: str) -> str:
+    """Return a failure without the count of slots before it, and a missing image in few words."""
+    return _NO_IMAGE.sub(r"the registry has no image \1", _TALLY.sub("", message))
+
+
+def _too_large(view: View, spec: TaskSpec) -> str:
+    """Return what the task reserves beyond the size of every node; "" if nothing."""
+    wanted, sizes = spec.reservations, [one.description.resources for one in view.nodes.values()]
+    if 0 < (most := max((one.memory_bytes for one in sizes), default=0)) < wanted.memory_bytes:
+        return f"it needs {size(wanted.memory_bytes)} of memory; the largest node has {size(most)}"
+    if 0 < (most := max((one.nano_cpus for one in sizes), default=0)) < wanted.nano_cpus:
+        return f"it needs {wanted.nano_cpus / 1e9:g} cores; the largest node has {most / 1e9:g}"
+    return ""
+
+
 def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> str:
     """Return what `why` says of the replica. This may look at every node."""
     slot = replica.slot
+    unplaced = slot.live if replica.reason is Reason.NO_SUITABLE_NODE else None
+    if unplaced and (lack := _too_large(view, view.spec_of(unplaced).task)):
+        return lack
     now = reason_of(view, service, slot, now_ms)[1]
     now = now.removeprefix("no suitable node: ").removeprefix(f"{_NO_TASK}: ")  # as the cause says
-    now = _SILENT_NODE.sub("", now)
+    now = "; ".join(one for one in _SILENT_NODE.sub("", now).split("; ") if not SILENCE.match(one))
     failed = last_failure(slot) if failures(slot) else None
     before = failed.status.message if failed and failed.status.reason is replica.reason else ""
-    return "; ".join(text for text in (before if before not in now else "", now) if text)
+    return "; ".join(plainly(text) for text in (before if before not in now else "", now) if text)

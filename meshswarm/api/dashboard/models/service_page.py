@@ -4,40 +4,52 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.checks.volume_warnings import written_together
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.outage import about_ways, way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
-from meshswarm.api.dashboard.models.replicas import Replica, explanation
+from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly
 from meshswarm.api.dashboard.models.services import (
     COMPLETED,
     Condition,
     ServiceState,
     image_of,
     replicas_of,
+    restart_question,
+    resume_button,
     way_back,
 )
 from meshswarm.api.dashboard.models.survey import Scene, events_of
-from meshswarm.api.dashboard.models.usage import Curve, Series, cores_text, curve, spark
+from meshswarm.api.dashboard.models.usage import (
+    LEAST_CORES,
+    Curve,
+    Series,
+    cores_text,
+    curve,
+    spark,
+)
 from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
     Stress,
     Tone,
     as_sentence,
+    in_words,
     job_link,
     next_run,
 )
 from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.explain.sets import copies_in_lines
-from meshswarm.control.explain.ways_out import ways_out
+from meshswarm.control.explain.ways_out import ways_out, without_ways
 from meshswarm.control.explain.why import summary_of
 from meshswarm.control.rollouts.turns import policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
-from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
-from meshswarm.model.service import Mode, Service
+from meshswarm.model.job import RunPhase
+from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Mode, Service, ServiceSpec
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
@@ -117,19 +129,21 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     series = scene.usage.services.get(service.id, ())
     curves = curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes)
     says, buttons = [*_says(view, state, replicas, now_ms)], _buttons(view, state)
+    ways = ways_out(view, state.outage) if state.outage else []
     if state.outage is not None:
-        ways = ways_out(view, state.outage)
         says[2:2] = about_ways(ways)  # after the answer and its cause
         buttons[:0] = way_buttons(view, state.outage, ways)
+    rows = []
+    for number, replica in enumerate(shown[:MAX_REPLICAS]):
+        row = _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
+        detail = without_ways(row.detail, [way.command for way in ways])
+        rows.append(evolve(row, detail=detail))
     return ServicePage(
         state=state,
         says=about_quorum(scene.quorum) or says,
         buttons=buttons,
         progress=_progress(view, service, replicas),
-        rows=[
-            _row(scene, service, replica, is_explained=number < MAX_EXPLAINED)
-            for number, replica in enumerate(shown[:MAX_REPLICAS])
-        ],
+        rows=rows,
         curves=curves if series or state.serving else (),
         facts=[fact for fact in _facts(view, service, scene.usage.copies) if fact.values],
         events=events_of(view, [state], ()),
@@ -144,7 +158,7 @@ def curves_of(series: Series, cores: float, memory_bytes: int) -> list[Curve]:
         limit = f" of {size(memory_bytes)}" if memory_bytes else ""
         memory = size(series[-1].memory_bytes) + limit
     return [
-        curve("Processor", cpu, [(one.at_ms, one.cores) for one in series], cores),
+        curve("Processor", cpu, [(one.at_ms, one.cores) for one in series], cores, LEAST_CORES),
         curve("Memory", memory, [(one.at_ms, one.memory_bytes) for one in series], memory_bytes),
     ]
 
@@ -161,11 +175,17 @@ def _says(
         yield Sentence(
             Tone.OK, (Stress(state.cause + (":" if state.detail else ".")),), state.detail
         )
+    if writers := _about_writers(service.spec):
+        yield Sentence(Tone.WARN, (), writers)
     slots = [replica.slot for replica in replicas]
     broken = [replica.slot for replica in replicas if replica.tone is not Tone.OK]
     lines = summary_of(view, service, slots, broken, 0, now_ms)[1:]  # the answer has the first
-    if rollout is not None and rollout.phase.is_active and not rollout.failed:
-        del lines[:1]  # the bar of the rollout shows its progress
+    lines = [plainly(line) for line in lines]
+    if rollout is not None and is_rolling and replicas and run is None:
+        # The bar shows the rollout's progress, and the buttons stand for its commands.
+        lines[: 2 if rollout.phase.is_paused else 1] = _about_rollout(state, rollout, replicas)
+    if run is not None and run.phase is RunPhase.FAILED:
+        del lines[:2]  # the answer says how the run ended, and a button runs it again
     if run is not None and run.job_id is not None and (job := view.jobs.get(run.job_id)):
         lead = (f"This is run {run.number} of the job ", job_link(job.spec.name), ".")
         yield Sentence(Tone.OK, lead, next_run(job))
@@ -174,6 +194,18 @@ def _says(
     ]:
         names = {*view.service_ids, *view.node_ids, *sets_by_volume(view)}
         yield Sentence(Tone.OK, (), " ".join(as_sentence(line, names) for line in lines))
+
+
+def _about_rollout(state: ServiceState, rollout: Rollout, replicas: Sequence[Replica]) -> list[str]:
+    """Return what the answer and its cause leave unsaid of a rollout that is under way."""
+    troubled = (one.task for one in replicas if one.tone is Tone.WARN)
+    why = plainly(rollout.message)
+    if why == state.detail or any(one and one.revision == rollout.revision for one in troubled):
+        why = ""
+    change = "rollback" if rollout.phase.goes_back else "update"
+    if rollout.phase.is_paused and state.condition is not Condition.CHANGING:
+        return [f"the {change} to revision {rollout.revision} is paused{why and ': '}{why}"]
+    return [why] if why and (rollout.failed or rollout.phase.is_paused) else []
 
 
 def _answer(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tuple[Part, ...]:
@@ -216,23 +248,38 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     if run is not None and run.job_id is not None:
         return job_buttons(view, service)
     is_trouble = state.condition.tone in (Tone.DOWN, Tone.WARN)
-    found = [evolve(state.button, is_advised=is_trouble)] if state.button else []
+    found = [state.button.as_advice() if is_trouble else state.button] if state.button else []
     if rollout is not None and rollout.is_under_way:
-        action = "resume" if rollout.phase.is_paused else "pause"
-        found.append(service_button(action, action.title(), name, stack))
-    if back := way_back(view, service):
-        found.append(evolve(back, question=f"{back.label}? This replaces the tasks of {name}."))
-    found.append(service_button("restart", "Restart", name, stack, f"Replace all tasks of {name}?"))
+        pause = service_button("pause", "Pause", name, stack)
+        found.append(resume_button(state, rollout) if rollout.phase.is_paused else pause)
     if service.spec.mode is Mode.REPLICATED:
-        question = f"How many replicas should {name} have?"
-        if setting := service.spec.autoscale:
-            question += f" Autoscaling goes on from there, with {_limits(setting)}."
-        found.append(scale_button("Scale", name, stack, service.spec.replicas, question))
+        found.append(_scale(service.spec))
+    found.append(service_button("restart", "Restart", name, stack, restart_question(view, state)))
+    if back := way_back(view, service):
+        found.append(back)
     found.append(service_button("rm", "Remove", name, stack))
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)
     return list(distinct.values())
+
+
+def _scale(spec: ServiceSpec) -> Button:
+    question = f"How many replicas should {spec.name} have?"
+    if spec.autoscale:
+        question += f" Autoscaling goes on from there, with {_limits(spec.autoscale)}."
+    button = scale_button("Scale", spec.name, spec.stack, spec.replicas, question)
+    stops = f"With 0 replicas, {spec.name} stops serving."
+    return evolve(button, if_none=stops, if_several=_about_writers(evolve(spec, replicas=2)))
+
+
+def _about_writers(spec: ServiceSpec) -> str:
+    """Return a warning if several replicas write to a volume of one name; else ""."""
+    volumes = in_words(written_together(spec))
+    return volumes and (
+        f"Several replicas can damage or split the data in {volumes}: those on one node write to "
+        "the same files, and each other node has its own volume, empty at first."
+    )
 
 
 def _limits(setting: Autoscale) -> str:
@@ -277,6 +324,8 @@ def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool
     if replica.tone is not Tone.OK:
         detail = explanation(view, service, replica, scene.survey.at_ms) if is_explained else ""
         old = "the old task serves until then" if replica.serves and slot.surplus else ""
+        if scene.quorum.leader and detail == scene.survey.states[service.id].detail:
+            detail = ""  # the head of the page says it
         detail = "; ".join(filter(None, (detail, old)))
     else:
         assert task is not None, "a replica without a task is not well"

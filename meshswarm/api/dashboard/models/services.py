@@ -7,23 +7,31 @@ from enum import StrEnum
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_button, service_button
-from meshswarm.api.dashboard.models.replicas import Replica, explanation, replica_of
+from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
 from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
 from meshswarm.control.explain.outages import Outage, outage_of
+from meshswarm.control.rollouts.turns import with_order
 from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
-from meshswarm.model.rollout import Rollout, RolloutReason
+from meshswarm.model.rollout import Rollout, RolloutReason, UpdateOrder
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
+from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.view import View
 
 MAX_EVENTS = 10
 """How many events a page shows."""
+
+MAX_COMMAND_CHARS = 40
+
+_FAILED = (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)
 
 COMPLETED = "completed"
 """The detail of a quiet service whose tasks have all ended for good."""
@@ -95,7 +103,7 @@ class ServiceState:
     @property
     def image(self) -> str:
         """The image, or the command of a plain process."""
-        return image_of(self.service.spec.task)
+        return short_image(self.service.spec.task)
 
     @property
     def changed_ms(self) -> int:
@@ -106,6 +114,14 @@ class ServiceState:
 def image_of(spec: TaskSpec) -> str:
     """Return the image without its digest, or the command of a plain process."""
     return spec.image.partition("@")[0] if spec.image else shlex.join(spec.command or ())
+
+
+def short_image(spec: TaskSpec) -> str:
+    """Return `image_of` for lists: of a long command, such as a script, only its program."""
+    text = image_of(spec)
+    if spec.image or not spec.command or (len(text) <= MAX_COMMAND_CHARS and "\n" not in text):
+        return text
+    return f"{spec.command[0].rpartition('/')[2]} …"
 
 
 def replicas_of(view: View, service: Service, now_ms: int) -> list[Replica]:
@@ -197,7 +213,7 @@ def _with_cause(
     elif is_new and (back := way_back(view, service)):
         button = back
     elif replica.reason is not Reason.NO_SUITABLE_NODE:
-        question = f"Replace all tasks of {name}?" if state.serving else ""
+        question = restart_question(view, state) if state.serving else ""
         button = service_button("restart", "Try again", name, stack, question)
     elif state.serving and not service.spec.mode.is_global and not service.spec.autoscale:
         button = scale_button(f"Scale to {state.serving}", name, stack, state.serving)
@@ -210,17 +226,14 @@ def _of_a_rollout(
 ) -> ServiceState:
     name, stack = state.name, state.service.spec.stack
     state = evolve(state, since_ms=rollout.since_ms)
-    resume = service_button("resume", "Resume", name, stack)
-    if rollout.phase.is_paused and rollout.reason in (
-        RolloutReason.TASKS_FAILED,
-        RolloutReason.NO_PROGRESS,
-    ):
+    resume = resume_button(state, rollout)
+    if rollout.phase.is_paused and rollout.reason in _FAILED:
         return evolve(
             state,
             condition=Condition.FAILING,
             verdict=f"cannot start revision {rollout.revision}",
             cause=f"Revision {rollout.revision} failed",
-            detail=rollout.message,
+            detail=plainly(rollout.message),
             button=way_back(view, state.service) or resume,
         )
     cause = f"{'Back to revision' if rollout.phase.goes_back else 'Revision'} {rollout.revision}"
@@ -236,22 +249,24 @@ def _of_a_rollout(
 def _of_a_run(
     view: View, state: ServiceState, replicas: Sequence[Replica], now_ms: int
 ) -> ServiceState:
-    """Return the state of a job's run. A run that is under way or complete is quiet."""
+    """Return the state of a job's run. A run that is under way, complete or cancelled is quiet."""
     run, spec = view.runs[state.service.id], state.service.spec
     state = evolve(state, since_ms=run.ended_at_ms or run.started_at_ms)
+    if run.phase is RunPhase.FAILED and not has_failed(run):
+        return evolve(state, detail=run.reason.value)
     if run.phase is RunPhase.FAILED:
         again = next(
             (one for one in job_buttons(view, state.service) if one.verb == "job-run"), None
         )
         if run.job_id is None:
             again = service_button("restart", "Run again", spec.name, spec.stack)
-        state = evolve(state, cause="Run failed", detail=run.message, button=again)
+        state = evolve(state, cause="Run failed", detail=plainly(run.message), button=again)
         return evolve(state, condition=Condition.FAILING, verdict="has failed")
     troubled = [replica for replica in replicas if replica.tone is Tone.WARN]
     if run.phase.is_over or not troubled:
         return evolve(state, detail=run.phase.value)
     state = _with_cause(view, state, troubled[0], None, now_ms)
-    return evolve(state, condition=Condition.FAILING, verdict="does not get on", button=None)
+    return evolve(state, condition=Condition.FAILING, verdict="makes no progress", button=None)
 
 
 def way_back(view: View, service: Service) -> Button | None:
@@ -265,7 +280,32 @@ def way_back(view: View, service: Service) -> Button | None:
     tag, present = _tag(earlier.task), _tag(service.spec.task)
     target = tag if tag and tag != present and len(tag) <= 16 else f"revision {earlier.number}"
     name, stack = service.spec.name, service.spec.stack
-    return rollback_button(f"Roll back to {target}", name, stack, earlier.number)
+    button = rollback_button(f"Roll back to {target}", name, stack, earlier.number)
+    changes = spec_changes(
+        service.spec, evolve(service.spec, task=earlier.task), project_paths(view)
+    )
+    differs = f"What changes: {changes.replace(' -> ', ' → ') or 'no setting'}."
+    harm = f"This replaces the tasks of revision {service.revision}."
+    harm += " The data in volumes does not go back." if volumes_of(service.spec.task) else ""
+    return evolve(button, question=f"Roll {name} back to {target}? {harm} {differs}")
+
+
+def resume_button(state: ServiceState, rollout: Rollout) -> Button:
+    """Return the button that continues a paused rollout. It asks if a failure caused the pause."""
+    harm = "That revision has failed, and it may replace more replicas that serve."
+    asks = f"Go on with revision {rollout.revision}? {harm}" if rollout.reason in _FAILED else ""
+    return service_button("resume", "Resume", state.name, state.service.spec.stack, asks)
+
+
+def restart_question(view: View, state: ServiceState) -> str:
+    """Return the question before a restart. It says so if the service stops serving meanwhile."""
+    spec = state.service.spec
+    policy = with_order(view, spec, spec.update)
+    is_gapless = policy.order is UpdateOrder.START_FIRST or 0 < policy.parallelism < state.serving
+    harm = "Their open connections end."
+    if state.serving and not is_gapless:
+        harm = "The service is down until a new task is ready."
+    return f"Replace all tasks of {state.name}? {harm}"
 
 
 def _tag(spec: TaskSpec) -> str:

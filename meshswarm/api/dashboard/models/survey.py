@@ -16,7 +16,7 @@ from meshswarm.api.dashboard.models.services import (
 )
 from meshswarm.api.dashboard.models.usage import Usage
 from meshswarm.api.dashboard.models.words import Tone
-from meshswarm.ids import NodeId, ServiceId
+from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
@@ -40,7 +40,8 @@ class Survey:
     at_ms: int = 0
     states: Mapping[ServiceId, ServiceState] = Factory(dict)
     listed: Sequence[ServiceState] = ()
-    """The services and the last run of each job: the worst first, then by name."""
+    """The services without the runs of jobs: the worst first, then by name."""
+    last_runs: Mapping[JobId, ServiceState] = Factory(dict)
     counts: Mapping[Condition, int] = Factory(Counter)
     tiles: Mapping[NodeId, Sequence[Tile]] = Factory(dict)
     """The tasks of each host, by the names of their services."""
@@ -50,7 +51,16 @@ class Survey:
     @property
     def is_calm(self) -> bool:
         """Whether all is quiet. Otherwise the words of some service may change with time alone."""
-        return self.counts[Condition.QUIET] == len(self.listed)
+        return self.counts[Condition.QUIET] == len(self.listed) and not self.failing_jobs
+
+    @property
+    def failing_jobs(self) -> dict[str, ServiceState]:
+        """The last runs that are in trouble, by the names of their jobs."""
+        return {
+            self.view.jobs[job_id].spec.name: state
+            for job_id, state in self.last_runs.items()
+            if state.condition is not Condition.QUIET
+        }
 
 
 @frozen(kw_only=True)
@@ -94,14 +104,22 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
     for state in states.values():
         for node_id, some in state.tiles.items():
             tiles.setdefault(node_id, []).extend(some)
-    listed = [state for state in states.values() if _is_listed(view, state.service)]
+    listed, last_runs = [], {}
+    for service_id, state in states.items():
+        run = view.runs.get(service_id)
+        job = view.jobs.get(run.job_id) if run and run.job_id else None
+        if run is None or job is None:
+            listed.append(state)
+        elif run.number == job.runs:
+            last_runs[job.id] = state
     listed.sort(key=lambda state: _RANKS[state.condition])
-    newest = heapq.nlargest(MAX_EVENTS, listed, key=lambda state: state.changed_ms)
+    newest = heapq.nlargest(MAX_EVENTS, [*listed, *last_runs.values()], lambda one: one.changed_ms)
     return Survey(
         view=view,
         at_ms=now_ms,
         states=states,
         listed=listed,
+        last_runs=last_runs,
         counts=Counter(state.condition for state in listed),
         tiles=tiles,
         events=events_of(view, newest, heapq.nlargest(MAX_EVENTS, view.nodes.values(), _last_ms)),
@@ -134,12 +152,6 @@ def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node])
 
 def _last_ms(node: Node) -> int:
     return max([node.since_ms, *(event.at_ms for event in node.events[-1:])])
-
-
-def _is_listed(view: View, service: Service) -> bool:
-    run = view.runs.get(service.id)
-    job = view.jobs.get(run.job_id) if run and run.job_id else None
-    return run is None or job is None or run.number == job.runs
 
 
 def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:

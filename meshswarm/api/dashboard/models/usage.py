@@ -20,6 +20,12 @@ TASK_SAMPLES = 16
 LEAST_SPAN_MS = 60_000
 """The least time that the width of a curve stands for."""
 
+LEAST_CORES = 0.25
+"""The least use that the height of a curve stands for, so that the noise of idle tasks is flat."""
+
+FULL_SHARE, FULL_MS = 0.95, 120_000
+"""A node is overloaded if it has used this share of its processors for this time."""
+
 
 class Sample(NamedTuple):
     """The resources that were in use at one time."""
@@ -58,6 +64,16 @@ class Usage:
             return None, None
         cpu = min(1.0, series[-1].cores / stats.cpus) if series else None
         return cpu, stats.memory_used_bytes / max(1, stats.memory_bytes)
+
+    def is_overloaded(self, node_id: NodeId) -> bool:
+        """Return whether all measurements of the last `FULL_MS` found the processors busy."""
+        stats, series = self.last.get(node_id), self.nodes.get(node_id, ())
+        for sample in reversed(series):
+            if stats is None or sample.cores < FULL_SHARE * stats.cpus:
+                break
+            if series[-1].at_ms - sample.at_ms >= FULL_MS:
+                return True
+        return False
 
 
 def with_round(
@@ -128,11 +144,13 @@ class Curve:
     """Whether the top of the square is a limit."""
 
 
-def curve(title: str, value: str, samples: Sequence[tuple[int, float]], limit: float = 0) -> Curve:
-    """Return the curve of these times and values. Without a limit, it is scaled to its peak."""
+def curve(
+    title: str, value: str, samples: Sequence[tuple[int, float]], limit: float = 0, least: float = 0
+) -> Curve:
+    """Return the curve of these times and values. Its top is the limit, its peak, or `least`."""
     end_ms = samples[-1][0] if samples else 0
     span_ms = max(LEAST_SPAN_MS, end_ms - samples[0][0]) if samples else LEAST_SPAN_MS
-    top = limit or 1.25 * max((amount for _, amount in samples), default=0) or 1
+    top = limit or max([least, *(1.25 * amount for _, amount in samples)]) or 1
     points = (
         f"{100 - 100 * (end_ms - at_ms) / span_ms:.1f},{100 - 100 * min(1, amount / top):.1f}"
         for at_ms, amount in samples

@@ -95,19 +95,25 @@ export function toast(message, isError = false) {
 function confirmed(form, button, fields) {
   const dialog = byId("sure");
   const input = dialog.querySelector("input");
-  const { question, number } = form.dataset;
+  const { question, number, ifNone, ifSeveral } = form.dataset;
+  const [, asked, harm] = question.match(/^(.*?(?:\?(?= )|$)) ?(.*)$/s);
+  const needsCare = !number && !button.matches(".go");
   const command = button.dataset.cli ?? "";
-  byId("sure-question").textContent = question;
+  byId("sure-question").textContent = asked;
   dialog.querySelector(".go").textContent = button.textContent;
   input.hidden = input.disabled = !number;
   input.value = number ? fields.get(number) : "";
   input.oninput = () => {
     if (number) fields.set(number, input.value);
+    const warning = input.valueAsNumber > 1 ? ifSeveral : input.valueAsNumber === 0 ? ifNone : "";
+    dialog.querySelector(".note").textContent = [harm, warning].filter(Boolean).join(" ");
+    dialog.classList.toggle("harmful", needsCare || Boolean(warning));
     dialog.querySelector("pre").textContent = number ? command.replace(/\d+$/, input.value) : command;
   };
   input.oninput();
   dialog.returnValue = "";
   dialog.showModal();
+  if (needsCare) dialog.querySelector("[value=no]").focus();
   return new Promise((resolve) => { dialog.onclose = () => resolve(dialog.returnValue === "yes"); });
 }
 

@@ -9,8 +9,13 @@ let timer;
 let planning = null;
 let isDeploying = false;
 
+function numberLines() {
+  byId("numbers").textContent = byId("file").value.split("\n").map((_, index) => index + 1).join("\n");
+}
+
 function planAfter(delayMs) {
   if (isDeploying) return;
+  numberLines();
   planning?.abort();
   clearTimeout(timer);
   form.classList.add("outdated");
@@ -86,4 +91,6 @@ form.addEventListener("drop", (event) => {
   event.preventDefault();
   take(event.dataTransfer.files[0]);
 });
+byId("file").addEventListener("scroll", ({ target }) => { byId("numbers").scrollTop = target.scrollTop; });
+numberLines();
 if (byId("file").value) planAfter(0);

@@ -1,0 +1,147 @@
+"""Pages say a reason once and plainly, and a button says its harm before it acts."""
+
+import pytest
+from attrs import evolve
+from playwright.async_api import expect
+
+from meshswarm.agent.runtimes.docker.engine.errors import pull_failure
+from meshswarm.answers import NodeStats
+from meshswarm.api.dashboard.models.host_page import host_page
+from meshswarm.api.dashboard.models.overview import Filter, flag, overview
+from meshswarm.api.dashboard.models.service_page import curves_of, service_page
+from meshswarm.api.dashboard.models.services import short_image
+from meshswarm.api.dashboard.models.survey import Scene, surveyed
+from meshswarm.api.dashboard.models.usage import Sample, Usage
+from meshswarm.model.job import RunReason
+from meshswarm.model.resources import Resources
+from meshswarm.model.rollout import RolloutPhase, RolloutReason
+from meshswarm.model.task import Health, Reason
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.pacing.wall_clock import now_ms
+from tests.support.browser import browsing
+from tests.support.builders import NOW_MS, service_spec
+from tests.support.clusters_shown import LED, empty, with_jobs
+from tests.support.stage import staged
+
+DATA = Mount(kind=MountKind.VOLUME, source="data", target="/data")
+
+
+def scene(home):
+    return Scene(surveyed(home.view(), NOW_MS), LED)
+
+
+def test_jobs_have_one_list_and_a_cancelled_run_is_no_trouble():
+    home = with_jobs()
+    home.service("web", "web:1", "desk")
+    page = overview(scene(home), Filter())
+    assert "The job s_backup has failed. Every service runs." == str(page.says[0])
+    assert ["web"] == [one.name for one in page.rows]
+    assert ["s_backup", "s_report"] == [one.name for one in page.jobs]
+    assert ("warn", "1 job failing") == flag(scene(home))
+    key = "id-s_backup-2", "run"
+    home.rows[key] = evolve(home.rows[key], reason=RunReason.CANCELLED)
+    page = overview(scene(home), Filter())
+    assert "All is well. 1 service runs on 5 nodes." == str(page.says[0])
+    assert page.jobs[0].detail.startswith("Run 2 is cancelled")
+
+
+def test_a_failed_pull_is_told_once_and_the_rollback_shows_its_changes():
+    home = empty()
+    failure = pull_failure("web:2", "manifest for web:2 not found: manifest unknown")
+    message = f"1 of 2 slots failed, more than the 0 allowed: web.1: {failure.message}"
+    paused = {"phase": RolloutPhase.PAUSED, "reason": RolloutReason.TASKS_FAILED}
+    web = home.service("web", "web:1", "attic desk")
+    web = home.roll(web, "web:2", 60, message=message, **paused)
+    assert "the registry has no image web:2" == scene(home).survey.listed[0].detail
+    home.reject(web, failure.reason, failure.message, 9)
+    page = service_page(scene(home), "web")
+    assert [str(one) for one in page.says[1:]] == [
+        "Image not found: the registry has no image web:2",
+        "The update to revision 2 is paused.",
+    ]
+    assert ["", ""] == [row.detail for row in page.rows]
+    assert page.buttons[0].asks.endswith("What changes: image web:2 → web:1.")
+    assert page.buttons[1].asks.startswith("Go on with revision 2? That revision has failed")
+
+
+def test_several_writers_stay_named_on_the_page():
+    home = empty()
+    db = home.service("db", "postgres", "", replicas=2, mounts=(DATA,))
+    home.task(db, 1, reason=Reason.NO_SUITABLE_NODE)
+    home.task(db, 2, "desk")
+    page = service_page(scene(home), "db")
+    assert str(page.says[2]).startswith("Several replicas can damage")
+
+
+def test_a_restart_of_replicas_that_serve_is_not_advised():
+    home = empty()
+    home.task(home.service("web", "web:1", "attic", replicas=2), 2, "desk", health=Health.UNHEALTHY)
+    button = overview(scene(home), Filter()).rows[0].button
+    assert ("service-restart", False) == (button.verb, button.is_advised)
+    assert button == service_page(scene(home), "web").buttons[0]
+
+
+def test_a_lost_node_has_one_age():
+    home = empty()
+    home.service("web", "web:1", "desk")
+    home.lose("desk", 33)
+    home.nodes["desk"] = evolve(home.nodes["desk"], message="nothing was heard from it for 4 s")
+    said = host_page(scene(home), "desk").says[1]
+    assert "It was marked as down after 4 s without an answer." == str(said)
+    assert "4 s" not in scene(home).survey.listed[0].detail
+
+
+def test_a_task_that_is_too_large_is_compared_with_the_largest_node():
+    home = empty()
+    large = evolve(home.nodes["desk"].description, resources=Resources(memory_bytes=128 << 30))
+    home.nodes["desk"] = evolve(home.nodes["desk"], description=large)
+    web = home.service("web", "w", "", replicas=1, reservations=Resources(memory_bytes=200 << 30))
+    home.task(web, 1, reason=Reason.NO_SUITABLE_NODE)
+    said = "it needs 200 GiB of memory; the largest node has 128 GiB"
+    assert said == scene(home).survey.listed[0].detail
+
+
+@pytest.mark.parametrize(
+    ("cores", "said"),
+    [((2, 2, 2), "desk is overloaded."), ((2, 2), "Nothing runs"), ((2, 1, 2), "Nothing runs")],
+)
+def test_only_minutes_of_full_load_are_trouble(cores, said):
+    stats = NodeStats(at_ns=0, cpus=2, busy_ns=0, memory_bytes=9, memory_used_bytes=1, tasks={})
+    series = tuple(Sample(60_000 * minute, used, 1) for minute, used in enumerate(cores))
+    usage = Usage(last={"id-desk": stats}, nodes={"id-desk": series})
+    assert str(overview(evolve(scene(empty()), usage=usage), Filter()).says[0]).startswith(said)
+
+
+def test_the_curve_of_an_idle_service_is_flat():
+    assert "100.0,99.6" == curves_of((Sample(0, 0.001, 1),), 0, 0)[0].points
+
+
+def test_lists_name_the_program_of_a_script():
+    spec = service_spec("web", command=("/usr/bin/python3", "-c", "import os\nos.sync()"))
+    assert "python3 …" == short_image(spec.task)
+
+
+@pytest.mark.browser
+async def test_questions_warn_beforehand_and_logs_name_a_silent_node(tmp_path, chromium):
+    home = empty(now_ms())
+    home.service("db", "postgres", "desk", mounts=(DATA,))
+    async with (
+        staged(tmp_path) as stage,
+        browsing(chromium, stage.backend.settings.http_socket) as page,
+    ):
+        stage.show(home)
+        await page.goto("/ui/services/db")
+        warning = page.locator("#sure .note")
+        await page.click("main >> text=Scale")
+        await expect(warning).to_be_hidden()
+        for number, harm in (("0", "db stops serving"), ("2", "can damage or split the data")):
+            await page.fill("#sure input", number)
+            await expect(warning).to_contain_text(harm)
+        await page.keyboard.press("Escape")
+        await page.click("main >> text=Restart")
+        await expect(warning).to_have_text("The service is down until a new task is ready.")
+        await expect(page.locator(":focus")).to_have_text("Cancel")
+        await page.keyboard.press("Escape")
+        home.lose("desk", 5)
+        stage.show(home)
+        await expect(page.locator("#log")).to_contain_text("desk does not answer")
