@@ -7,9 +7,11 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 the spec is invalid, 4 not authorised, 5 
 
 import gc
 import os
+import re
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -32,6 +34,19 @@ if TYPE_CHECKING:
 Connect = Callable[[Path | None], AbstractAsyncContextManager["Client"]]
 
 COMMANDS = {
+    "up": "meshswarm.cli.project.up:up",
+    "down": "meshswarm.cli.project.down:down",
+    "ls": "meshswarm.cli.stacks.commands:ls",
+    "stop": "meshswarm.cli.project.services:stop",
+    "start": "meshswarm.cli.project.services:start",
+    "restart": "meshswarm.cli.project.services:restart",
+    "scale": "meshswarm.cli.services.commands:scale",
+    "rollback": "meshswarm.cli.project.services:rollback",
+    "build": "meshswarm.cli.project.up:build",
+    "pull": "meshswarm.cli.project.up:pull",
+    "port": "meshswarm.cli.project.services:port",
+    "stats": "meshswarm.cli.tasks.top:top",
+    "status": "meshswarm.cli.cluster.commands:status",
     "deploy": "meshswarm.cli.stacks.deploy:deploy",
     "plan": "meshswarm.cli.stacks.plan:plan",
     "ps": "meshswarm.cli.tasks.ps:ps",
@@ -181,7 +196,7 @@ def _say_usage(error: typer.TyperException, arguments: Sequence[str]) -> int:
     if message.startswith("Usage: "):  # the group was called without a command
         say(message)
     elif message:
-        meant = _elsewhere(message, context)
+        meant = _elsewhere(message, context, arguments)
         say(f"error: {message.partition(' Did you mean')[0] if meant else message}")
         say(f" hint: {meant or f'{path} --help'}")
     return error.exit_code
@@ -196,12 +211,19 @@ def _command_of(arguments: Sequence[str]) -> str:
     return path
 
 
-def _elsewhere(message: str, context: typer.Context | None) -> str | None:
+def _elsewhere(message: str, context: typer.Context | None, arguments: Sequence[str]) -> str | None:
     """Suggest the closest command or option for an unknown one."""
     from meshswarm.cli.suggestions import instead_of, instead_of_option
 
+    if (
+        re.match(r"No such option: (-f|-p|--profile|--env-file)\b", message)
+        and context is not None
+        and context.parent is None
+    ):
+        return "these options of Compose come after `compose`: meshswarm compose -f FILE up"
     if context is None or not message.startswith("No such command "):
         return instead_of_option(message)
     group = context.command_path.partition(" ")[2]
     tree = getattr(context.find_root().command, "commands", {})
-    return instead_of(group, message.split("'")[1], tree)
+    name = message.split("'")[1]
+    return instead_of(group, name, tree, dict(pairwise(arguments)).get(name, ""))

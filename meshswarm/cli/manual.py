@@ -21,6 +21,7 @@ PARTS = {
         "tutorial",
         "concepts",
         "hosts",
+        "from-compose",
         "from-swarm",
     ),
     "Run apps": (

@@ -19,17 +19,57 @@ OF_OTHERS: Mapping[str, str] = {
     "job start": "meshswarm job run JOB",
     "job stop": "meshswarm job cancel JOB",
     "swarm": "meshswarm cluster init --help",
-    "up": "meshswarm deploy FILE",
-    "down": "meshswarm stack rm STACK",
     "run": "meshswarm job run JOB",
     "info": "meshswarm cluster status",
-    "status": "meshswarm cluster status",
-    "stats": "meshswarm top",
     "get": "meshswarm ps",
     "describe": "meshswarm service inspect SERVICE",
     "apply": "meshswarm deploy FILE",
-    "stop": "meshswarm service scale SERVICE=0",
-    "service stop": "meshswarm service scale SERVICE=0",
+    "service stop": "meshswarm stop SERVICE",
+    "service start": "meshswarm start SERVICE",
+    "service history": "meshswarm stack history STACK",
+    "kill": "meshswarm stop SERVICE",
+    "pause": "meshswarm stop SERVICE",
+    "unpause": "meshswarm start SERVICE",
+    "attach": "meshswarm logs -f SERVICE",
+    "create": "meshswarm deploy FILE",
+    "create secret": "meshswarm secret create NAME FILE",
+    "create configmap": "meshswarm config create NAME FILE",
+    "diff": "meshswarm plan FILE",
+    "get nodes": "meshswarm node ls",
+    "get deployments": "meshswarm service ls",
+    "get deploy": "meshswarm service ls",
+    "get services": "meshswarm service ls",
+    "get svc": "meshswarm service ls",
+    "get namespaces": "meshswarm ls",
+    "get events": "meshswarm events",
+    "get secrets": "meshswarm secret ls",
+    "get jobs": "meshswarm job ls",
+    "get pvc": "meshswarm volume ls",
+    "describe node": "meshswarm node inspect NODE",
+    "describe pod": "meshswarm why SERVICE",
+    "delete pod": "meshswarm restart SERVICE",
+    "delete node": "meshswarm node rm NODE",
+    "rollout": "meshswarm why SERVICE",
+    "rollout history": "meshswarm stack history STACK",
+    "rollout undo": "meshswarm rollback SERVICE",
+    "rollout restart": "meshswarm restart SERVICE",
+    "rollout pause": "meshswarm service pause SERVICE",
+    "rollout resume": "meshswarm service resume SERVICE",
+    "set": "meshswarm service update SERVICE --image IMAGE",
+    "set env": "meshswarm service update SERVICE --env-add NAME=VALUE",
+    "edit": "meshswarm service update SERVICE",
+    "patch": "meshswarm service update SERVICE",
+    "label": "meshswarm node update NODE --label-add KEY=VALUE",
+    "cordon": "meshswarm node update NODE --availability=pause",
+    "uncordon": "meshswarm node update NODE --availability=active",
+    "cluster-info": "meshswarm status",
+    "config get-contexts": "meshswarm context ls",
+    "config use-context": "meshswarm context use NAME",
+    "swarm join": "meshswarm node join --help",
+    "swarm join-token": "meshswarm cluster token create",
+    "swarm leave": "meshswarm node rm NODE",
+    "system info": "meshswarm status",
+    "system events": "meshswarm events",
     "service top": "meshswarm top",
     "images": "meshswarm image ls",
     "push": "meshswarm image push IMAGE",
@@ -39,7 +79,6 @@ OF_OTHERS: Mapping[str, str] = {
 _ADD_NODE = "`meshswarm node add USER@HOST`, or `meshswarm cluster token create` without SSH"
 
 ADVICE: Mapping[str, str] = {
-    "ls": "meshswarm stack ls; meshswarm service ls; meshswarm node ls",
     "inspect": "meshswarm service inspect SERVICE; meshswarm node inspect NODE",
     "login": "meshswarm registry login HOST",
     "logout": "meshswarm registry logout HOST",
@@ -47,6 +86,9 @@ ADVICE: Mapping[str, str] = {
     "network inspect": "`meshswarm network ls -o json` has the details of all networks",
     "network rm": "a network is removed after its last service: `meshswarm stack rm NAME`",
     "volume create": "volumes are made with the first task that uses them: `meshswarm deploy FILE`",
+    "delete": "meshswarm service rm SERVICE; meshswarm down",
+    "rm": "meshswarm service rm SERVICE; meshswarm down",
+    "system df": "meshswarm volume ls; meshswarm image ls; meshswarm prune --dry-run",
     "system": "meshswarm prune",
     "join": _ADD_NODE,
     "cluster join": _ADD_NODE,
@@ -57,21 +99,26 @@ OPTIONS: Mapping[str, str] = {
     "-q": "`-o name` prints only names",
     "--quiet": "`-o name` prints only names",
     "--format": "`-o json` is for programs, `-o wide` has more columns",
+    "--force-recreate": "`meshswarm restart SERVICE` replaces tasks that have not changed",
+    "--scale": "meshswarm scale SERVICE=N",
+    "--replicas": "meshswarm scale SERVICE=N",
     "--pretty": "`-o yaml`, which is what people get without an option",
     "--no-trunc": "nothing is cut off; `-o wide` has more columns",
 }
 """Options of Docker's listings, with what to use instead."""
 
 
-def instead_of(group: str, name: str, tree: Mapping[str, object]) -> str | None:
+def instead_of(
+    group: str, name: str, tree: Mapping[str, object], following: str = ""
+) -> str | None:
     """Return the commands that the user may have meant by `name` in that group, or None.
 
-    The root group is "".
+    The root group is "". `following` is the next word of the command line.
     """
-    typed = f"{group} {name}".strip()
-    known = OF_OTHERS.get(typed) or ADVICE.get(typed)
-    if known is not None:
-        return known
+    typed = f"{group.removeprefix('compose')} {name}".strip()
+    for words in (f"{typed} {following}", f"{typed} {following}s", typed):
+        if known := OF_OTHERS.get(words) or ADVICE.get(words):
+            return known
     alike = [path for path in _paths("meshswarm", tree) if path.rpartition(" ")[2] == name]
     return "; ".join(alike[:MAX_TOLD]) or None
 

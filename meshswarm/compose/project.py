@@ -187,5 +187,6 @@ def _sources(path: str, here: str, read: Read) -> list[SourceFile]:
     except OSError as error:
         raise Invalid(f"cannot read {shown}: {error.strerror or error}") from error
     if data is None:
-        raise NotFound(f"there is no file {shown}", hint="name the Compose file to deploy")
+        single = "" if {".", "/"} & set(shown) else f"; for one service: meshswarm up -d {shown}"
+        raise NotFound(f"there is no file {shown}", hint=f"name the Compose file to deploy{single}")
     return [SourceFile(shown=shown, path=path, data=data)]

@@ -43,7 +43,7 @@ def commands() -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize(("path", "text"), sorted(commands()))
 def test_every_command_shows_an_example_of_itself(path: str, text: str) -> None:
-    assert f"Example: `{path}" in text
+    assert f"`{path}" in text.partition("Example: ")[2]
 
 
 def groups() -> list[str]:
@@ -222,9 +222,11 @@ def test_a_prompt_hangs_no_longer_than_a_second(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize(
     ("typed", "hint"),
     [
-        ("rollback", "meshswarm stack rollback; meshswarm service rollback"),
+        ("rollout undo web", "meshswarm rollback SERVICE"),
+        ("swarm join-token worker", "meshswarm cluster token create"),
         ("inspect", "meshswarm service inspect SERVICE; meshswarm node inspect NODE"),
-        ("stats", "meshswarm top"),
+        ("get node", "meshswarm node ls"),
+        ("compose kill", "meshswarm stop SERVICE"),
         ("system prune", "meshswarm prune"),
         ("service exec", "meshswarm exec"),
         ("service create", "meshswarm deploy FILE"),

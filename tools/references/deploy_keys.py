@@ -29,7 +29,7 @@ SECTIONS = (
     ),
     (
         "Address of a service",
-        "`addresses` of `deploy`",
+        "`port`, and `addresses` of `deploy`",
         fields_of(Address),
         {
             "address": "A URL for a route of the entry, or `HOST:PORT` for a published port",

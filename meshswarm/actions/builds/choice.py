@@ -1,11 +1,14 @@
 """Decide which images a deploy builds, and tell the user what happens to the others."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+
+from attrs import evolve
 
 from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.order import in_order
 from meshswarm.actions.builds.sources import sources_of
 from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.actions.stacks.selection import builds_for
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
@@ -70,14 +73,15 @@ async def changed_builds(
 
 
 async def chosen_builds(
-    view: View, loaded: Loaded, rebuild: bool | None, tell: Tell
+    view: View, loaded: Loaded, rebuild: bool | None, tell: Tell, only: Collection[str] = ()
 ) -> list[Build]:
     """Return the `wanted_builds`, and warn of other images whose sources have changed.
 
     These are not built unasked: the folder may hold work that is not meant for this stack.
     """
-    wanted = wanted_builds(view, loaded, rebuild, tell)
-    kept = [build for build in loaded.builds if build not in wanted and rebuild is None]
+    builds = builds_for(loaded, only)
+    wanted = wanted_builds(view, evolve(loaded, builds=builds), rebuild, tell)
+    kept = [build for build in builds if build not in wanted and rebuild is None]
     for image in dict.fromkeys(one.image for one in await changed_builds(view, loaded, kept, tell)):
         tell(
             warning(

@@ -18,6 +18,7 @@ from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client
+from meshswarm.errors import Invalid
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import (
     Command,
@@ -31,6 +32,7 @@ from meshswarm.store.commands import (
     ScaleService,
 )
 from meshswarm.store.lookups.stack_revisions import replaced_secrets
+from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.versions import WITH_RECOVERY, managers_know
 from meshswarm.store.view import Table, View
 
@@ -103,7 +105,12 @@ async def scale(
     """Give each named service its number of replicas."""
 
     def make(name: str, replicas: int, view: View) -> Command:
-        return ScaleService(service_id=view.find_service(name).id, replicas=replicas)
+        service = view.find_service(name)
+        if replicas <= 0 or not is_stopped(service.spec):
+            return ScaleService(service_id=service.id, replicas=replicas)
+        if (spec := started(service.spec)).mode.is_global:
+            raise Invalid(f"service {name} is global, and stopped", hint=f"meshswarm start {name}")
+        return PutService(spec=evolve(spec, replicas=replicas), version=service.version)
 
     makes = (partial(make, name, replicas) for name, replicas in counts)
     return await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
@@ -184,7 +191,10 @@ async def restart(
     """Replace all tasks of the services, with the order and parallelism of an update."""
 
     def make(name: str, view: View) -> Command:
-        return RestartService(service_id=view.find_service(name).id)
+        service = view.find_service(name)
+        if is_stopped(service.spec):
+            return PutService(spec=started(service.spec), version=service.version)
+        return RestartService(service_id=service.id)
 
     makes, goal = (partial(make, name) for name in names), Goal(is_step=True, is_restart=True)
     return await change(client, *makes, goal=goal, wait_s=wait_s, tell=tell)

@@ -1,13 +1,14 @@
 """Find the addresses at which the services of a stack answer. Pure."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import frozen
 
 from meshswarm.entry.labels import Router
 from meshswarm.entry.routing import route, sources_of
 from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.model.network import Port
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
 from meshswarm.network.endpoints import Standing, carries_traffic, standing_of
@@ -37,7 +38,10 @@ def addresses_of(view: View, stack: str) -> dict[str, tuple[Address, ...]]:
     The view needs the services, tasks, nodes and HTTP entries.
     """
     nodes = [node for node in view.sorted_nodes() if carries_traffic(node)]
-    found = {one.spec.name: list(_ports(view, one, nodes)) for one in view.services_of(stack)}
+    found = {
+        one.spec.name: list(published(view, one, one.spec.task.ports))
+        for one in view.services_of(stack)
+    }
     if (entry := view.http_entries.get(ENTRY)) is not None and ENTRY in view.service_ids:
         for part in route(sources_of(view.services.values())):
             if part.source.name in found:
@@ -78,9 +82,14 @@ def _places(router: Router) -> Iterator[tuple[str, str]]:
             yield from ((host, "" if path == "/" else path) for host in hosts or [""])
 
 
-def _ports(view: View, service: Service, nodes: list[Node]) -> Iterator[Address]:
+def published(view: View, service: Service, ports: Sequence[Port]) -> tuple[Address, ...]:
+    """Return the addresses of these ports of the service."""
+    return tuple(dict.fromkeys(_ports(view, service, ports)))
+
+
+def _ports(view: View, service: Service, ports: Sequence[Port]) -> Iterator[Address]:
     """Yield the ports on which all nodes answer, and then those of the tasks that serve."""
-    ports = service.spec.task.ports
+    nodes = [node for node in view.sorted_nodes() if carries_traffic(node)]
     for port in ports:
         if port.is_ingress:
             yield from (_on(node, "", port.published, port.protocol.value) for node in nodes)

@@ -27,6 +27,7 @@ from meshswarm.reports.plain import plain
 from meshswarm.store.handlers import autoscale
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
+from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.view import View
 
 MAX_CHANGES = 6
@@ -82,12 +83,15 @@ def with_kept_replicas(view: View, loaded: Loaded) -> StackSpec:
 
     def kept(spec: ServiceSpec) -> ServiceSpec:
         present = view.service_named(spec.name)
+        had = started(present.spec) if present is not None else None
+        if spec.autoscale is not None and had and present and is_stopped(present.spec):
+            return evolve(spec, replicas=spec.autoscale.clamped(had.replicas))
         if spec.autoscale is not None:
             return autoscale.with_kept_replicas(view, spec)
-        if spec.name not in loaded.without_replicas or present is None:
+        if spec.name not in loaded.without_replicas or had is None:
             return spec
-        is_alike = present.spec.mode is spec.mode and present.spec.stack == spec.stack
-        return evolve(spec, replicas=present.spec.replicas) if is_alike else spec
+        is_alike = had.mode is spec.mode and had.stack == spec.stack
+        return evolve(spec, replicas=had.replicas) if is_alike else spec
 
     stack = with_kept_folders(view, loaded)
     stack = evolve(stack, services=tuple(map(kept, stack.services)))
@@ -108,7 +112,9 @@ def replica_changes(view: View, spec: StackSpec) -> Iterator[str]:
     """Yield a sentence for each service whose number of replicas the file changes."""
     for service in spec.services:
         present = view.service_named(service.name)
-        if present is not None and present.spec.replicas != service.replicas:
+        if present is not None and is_stopped(present.spec) and not is_stopped(service):
+            yield f"{service.name} was stopped, and starts again"
+        elif present is not None and present.spec.replicas != service.replicas:
             numbers = f"{present.spec.replicas} -> {service.replicas}"
             why = "within its new limits" if service.autoscale else "as the file says"
             yield f"{service.name}: replicas {numbers}, {why}"

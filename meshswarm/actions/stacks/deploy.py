@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import (
@@ -35,6 +35,7 @@ from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_o
 from meshswarm.actions.stacks.prefetch import prefetch_images
 from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
+from meshswarm.actions.stacks.selection import builds_for, narrowed, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal
@@ -45,6 +46,8 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.model.image import ProjectPath
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import StackRevision
+from meshswarm.store.commands import ScaleService
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
 
 
@@ -62,6 +65,8 @@ class Submitted:
     """The new revision, if the cluster rolls the stack back when it fails."""
     revision: int = 0
     """The stack's revision once the cluster had accepted the deploy; 0 if it has none."""
+    is_whole: bool = True
+    """False if `spec` has only the chosen services of the stack."""
 
     @property
     def revision_note(self) -> str:
@@ -87,6 +92,8 @@ async def deploy(
         await check_project(client, loaded.spec, choices.project)
     choices = await revisions.with_base(client, loaded.spec.name, choices)
     built = await with_images(client, loaded, choices, record)
+    if choices.only or choices.keeps_orphans:
+        built, choices = await _in_part(client, built, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
     stack = await submit(client, built, choices, record, WAIT_S if wait_s is None else wait_s)
@@ -94,9 +101,21 @@ async def deploy(
     return record.report()
 
 
+async def _in_part(
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell
+) -> tuple[Loaded, Choices]:
+    """Return the project and the choices of a deploy that leaves some services as they are."""
+    view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
+    orphans = removed_by(view, loaded.spec, replace=choices.replace)
+    if orphans and not choices.only:
+        tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
+        choices = evolve(choices, only={one.name for one in specs_of(loaded.spec)})
+    return narrowed(view, loaded, choices.only) if choices.only else loaded, choices
+
+
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
     """Return the stack after building its images: all, none, or by default the missing ones."""
-    if not loaded.builds:
+    if not builds_for(loaded, choices.only):
         if choices.rebuild:
             tell(note("nothing is built, since no service or job has `build`"))
         return loaded
@@ -104,7 +123,7 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
         Table.SERVICES, Table.JOBS, Table.RUNS, Table.NODES, Table.IMAGES, Table.MEMBERS
     )
     removed_by(view, loaded.spec, replace=choices.replace)  # another project must keep its images
-    if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell)):
+    if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
         return loaded
     from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
 
@@ -120,7 +139,9 @@ async def submit(
     """
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
-    spec = await with_contents(client, before, loaded, spec, tell, sends=True)
+    part = part_of(spec, choices.only)
+    part = await with_contents(client, before, loaded, part, tell, sends=True)
+    spec = with_rest(before, part, choices.only)
     await prefetch_images(client, before, spec, fetch_s, tell)
     for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
         tell(info(line))
@@ -133,6 +154,8 @@ async def submit(
     tell(Proposing())
     effects = (await client.propose(put)).effects
     with change_accepted():
+        for scaling in _woken(before, part):
+            await client.propose(scaling)
         tell_of_digests(before, spec.services, tell)
         for line in replica_changes(before, spec):
             tell(info(line))
@@ -146,15 +169,24 @@ async def submit(
         for line in secret_changes(before, after, spec.name):
             tell(info(line))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
-        await try_again(client, with_same_tasks(before, spec.services, unchanged), tell)
+        await try_again(client, with_same_tasks(before, part.services, unchanged), tell)
     return Submitted(
-        spec=spec,
+        spec=part,
+        is_whole=not choices.only,
         effects=effects,
         without_replicas=loaded.without_replicas,
         folders=new_volumes(before, loaded, spec),
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
+
+
+def _woken(before: View, stack: StackSpec) -> Iterator[ScaleService]:
+    """Yield the replicas of stopped, autoscaled services, since `PutStack` cannot set them."""
+    for spec in stack.services:
+        present = before.service_named(spec.name)
+        if spec.autoscale is not None and present is not None and is_stopped(present.spec):
+            yield ScaleService(service_id=present.id, replicas=spec.replicas)
 
 
 async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: Tell) -> None:
@@ -225,7 +257,8 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     ended = f"; {', '.join(over)} {'has' if len(over) == 1 else 'have'} completed" if over else ""
     if resting and stack.revision:
         yield f"stack {spec.name} is rolled out in part{stack.revision_note}"
-    yield from resting or [f"stack {spec.name} runs as the file says{stack.revision_note}{ended}"]
+    subject = f"{'' if stack.is_whole else 'the chosen part of '}stack {spec.name}"
+    yield from resting or [f"{subject} runs as the file says{stack.revision_note}{ended}"]
     for volume, folder in stack.folders.items():
         if nodes := nodes_running_on(view, spec.name, volume):
             yield whereabouts(volume, folder, nodes)

@@ -44,9 +44,16 @@ def note_project(view: View, name: str, project: "Project") -> None:
         remember(_record(), stack, project)
 
 
-def deployed_from(stack: Stack) -> Path | None:
-    """Return the folder from which this user last deployed the stack, if its file still exists."""
-    file = _remembered(_record()).get(_key(stack))
+def deployed_from(view: View, name: str) -> Path | None:
+    """Return the folder from which this user last deployed the stack, if its file still exists.
+
+    A removed stack counts too, because its volumes stay.
+    """
+    known = _remembered(_record())
+    if (stack := view.stacks.get(name)) is not None:
+        file = known.get(_key(stack))
+    else:
+        file = next((known[key] for key in reversed(known) if key.startswith(f"{name} ")), None)
     return Path(file).parent if file is not None and Path(file).is_file() else None
 
 

@@ -34,11 +34,10 @@ class Folder:
         """
         if self.path is None:
             return True
-        stack = view.stacks.get(self.stack)
-        source = deployed_from(stack) if stack is not None else None
+        source = deployed_from(view, self.stack)
         if source is not None and source.resolve() != self.path.resolve():
             raise Conflict(
-                f"stack {self.stack} runs the project of another folder",
+                f"stack {self.stack} belongs to the project in another folder",
                 details=[f"it was deployed from {source}", f"this is {self.path}"],
                 hint=f"go to that folder, or use full names such as {self.stack}_SERVICE, "
                 f"or `meshswarm compose -p {self.stack} COMMAND`",

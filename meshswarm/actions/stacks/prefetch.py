@@ -100,17 +100,23 @@ class Search:
 async def prefetch_images(
     client: Client, before: View, stack: StackSpec, timeout_s: float, tell: Tell
 ) -> None:
-    """Get the images of the services and jobs that a deploy changes in an existing stack.
+    """Get the images of the services and jobs that a deploy changes in an existing stack."""
+    if specs := changed_specs(before, stack):
+        await fetch_images(client, stack.name, specs, timeout_s, tell)
+
+
+async def fetch_images(
+    client: Client, stack: str, specs: Sequence[ServiceSpec], timeout_s: float, tell: Tell
+) -> set[str]:
+    """Get the images of these services, and return the services whose images a node has now.
 
     :raises MeshswarmError: if no suitable node that answers can get one of the images.
     :raises WaitTimedOut: if no node has one of them after `timeout_s`.
     """
-    if not (specs := changed_specs(before, stack)):
-        return
     view = await client.read(*TABLES)
     searches = searches_for(view, specs)
     await _admit(client, view, searches)
-    asking = _Asking(client, view, stack.name, tell)
+    asking = _Asking(client, view, stack, tell)
     timeout_s = max(timeout_s, LEAST_S)
     try:
         async with asyncio.timeout(timeout_s):
@@ -134,6 +140,8 @@ async def prefetch_images(
         is_needed = not search.is_found or any(one.id in search.failures for one in search.first)
         for cause in search.causes() if is_needed else ():
             tell(warning(f"{listed(search.services, most=3)} may not start {cause}"))
+    lacking = {name for one in searches if not one.is_found for name in one.services}
+    return {name for one in searches for name in one.services} - lacking
 
 
 def changed_specs(view: View, stack: StackSpec) -> list[ServiceSpec]:

@@ -54,6 +54,10 @@ class Choices:
     """The revision that the stack must still have; None for the one at the start of the deploy."""
     with_snapshots: bool = True
     """Whether the stack's volumes with a standby get a snapshot before its tasks change."""
+    only: Collection[str] = ()
+    """The full names of the only services and jobs that `deploy` changes; empty for all."""
+    keeps_orphans: bool = False
+    """Whether `deploy` keeps the services and jobs that the file lacks, as Compose does."""
 
 
 USUAL = Choices()

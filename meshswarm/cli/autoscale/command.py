@@ -8,6 +8,7 @@ from attrs import evolve
 
 from meshswarm.cli.autoscale import status
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
@@ -90,6 +91,7 @@ def autoscale(
     fields = {name: value for name, value in given.items() if value is not None}
     if off and (targets or fields):
         raise typer.BadParameter("does not go with options that set something", param_hint="--off")
+    (service,) = resolved(options_of(ctx), service)
     if off or targets or fields:
         ask(options, lambda client: _change(client, options, service, fields, targets))
     else:

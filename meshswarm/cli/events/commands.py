@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import frozen
 
+from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.events.lines import EventLines
 from meshswarm.cli.terminal.arguments import Service
@@ -184,7 +185,7 @@ def _tables() -> tuple[Table, ...]:
 def _chooser(view: View, service: str | None) -> Callable[[Event], bool]:
     if service is None:
         return lambda _: True
-    found = view.find_service(service)
+    found = view.find_service(full_name(view, service))
     return lambda event: concerns(event, found)
 
 

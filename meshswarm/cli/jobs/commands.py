@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs.options import (
@@ -101,7 +102,7 @@ def history(
     """
 
     async def make(_: Client, view: View) -> Listing:
-        return job_rows.history(view, view.find_job(job), now_ms())
+        return job_rows.history(view, view.find_job(full_name(view, job)), now_ms())
 
     show_list(options_of(ctx, output, stale=stale), _tables(), make, filters=filters, watch=watch)
 
@@ -114,7 +115,7 @@ def inspect(ctx: typer.Context, job: JobName, output: Output = None) -> None:
     """
     options = options_of(ctx, output)
     view = _read(options)
-    show_document(options, job_rows.document(view, view.find_job(job), now_ms()))
+    show_document(options, job_rows.document(view, view.find_job(full_name(view, job)), now_ms()))
 
 
 @app.command("logs")
@@ -146,7 +147,7 @@ def logs(
     """
     options = options_of(ctx, output, stale=stale)
     view = _read(options)
-    chosen = _chosen(view, view.find_job(job), number)
+    chosen = _chosen(view, view.find_job(full_name(view, job)), number)
     if view.services[chosen.service_id].spec.backup is not None:
         say(f"a backup has no tasks that write logs; its run is {chosen.phase.value}")
         if chosen.message:
@@ -165,7 +166,10 @@ def pause(ctx: typer.Context, job: JobName, output: Output = None) -> None:
 
     Example: `meshswarm job pause shop_backup`
     """
-    _change(options_of(ctx, output), lambda view: PauseJob(job_id=view.find_job(job).id))
+    _change(
+        options_of(ctx, output),
+        lambda view: PauseJob(job_id=view.find_job(full_name(view, job)).id),
+    )
 
 
 @app.command("resume")
@@ -176,7 +180,10 @@ def resume(ctx: typer.Context, job: JobName, output: Output = None) -> None:
 
     Example: `meshswarm job resume shop_backup`
     """
-    _change(options_of(ctx, output), lambda view: ResumeJob(job_id=view.find_job(job).id))
+    _change(
+        options_of(ctx, output),
+        lambda view: ResumeJob(job_id=view.find_job(full_name(view, job)).id),
+    )
 
 
 @app.command("cancel")
@@ -223,7 +230,7 @@ def rm(
     """
 
     def make(view: View) -> list[tuple[Command, set[str]]]:
-        found = [view.find_job(name) for name in jobs]
+        found = [view.find_job(full_name(view, name)) for name in jobs]
         return [
             (
                 RemoveJob(job_id=job.id),
@@ -239,7 +246,15 @@ def rm(
 
 
 def _tables() -> tuple[Table, ...]:
-    return (Table.JOBS, Table.RUNS, Table.SERVICES, Table.TASKS, Table.NODES, Table.BACKUP_PLANS)
+    return (
+        Table.JOBS,
+        Table.RUNS,
+        Table.SERVICES,
+        Table.TASKS,
+        Table.NODES,
+        Table.BACKUP_PLANS,
+        Table.STACKS,
+    )
 
 
 def _read(options: Options) -> View:
@@ -254,7 +269,9 @@ async def _propose(
     client: Client, options: Options, command: Callable[[View], Command]
 ) -> list[str]:
     """Propose the command, print its effects, and return the names of the changed objects."""
-    outcome = await client.propose(command(await client.read(Table.JOBS, Table.SERVICES)))
+    outcome = await client.propose(
+        command(await client.read(Table.JOBS, Table.SERVICES, Table.STACKS))
+    )
     show(options, effects(outcome.effects))
     return [name for name, _ in outcome.effects]
 
@@ -263,7 +280,9 @@ async def _run(client: Client, options: Options, job: str, detach: bool, timeout
     from meshswarm.actions.waiting.slots import Goal
     from meshswarm.cli.terminal.progress import wait
 
-    names = await _propose(client, options, lambda view: RunJob(job_id=view.find_job(job).id))
+    names = await _propose(
+        client, options, lambda view: RunJob(job_id=view.find_job(full_name(view, job)).id)
+    )
     if detach:
         say(f"run {names[-1]} has started; `meshswarm job history {job}` shows its state")
         return
@@ -308,7 +327,7 @@ def _under_way(view: View, target: str) -> list[Run]:
         if run.phase.is_over:
             raise Conflict(f"run {target} has ended already; its state is {run.phase.value}")
         return [run]
-    job = view.find_job(target)
+    job = view.find_job(full_name(view, target))
     found = [one for one in view.runs_of(job.id) if not one.phase.is_over]
     if not found:
         name = job.spec.name

@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.logs.choice import services_of
+from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import (
     LogFollow,
@@ -16,6 +17,7 @@ from meshswarm.cli.logs.options import (
     request_of,
 )
 from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.terminal.complete import complete_log
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.client import Client
@@ -25,14 +27,15 @@ from meshswarm.store.view import Table
 def logs(
     ctx: typer.Context,
     targets: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
             help="The names of services, stacks or jobs, or SERVICE.SLOT, or the ids of tasks. "
             "Of a job the output of the last run is printed.",
-            metavar="SERVICE|TASK|STACK|JOB...",
+            metavar="[SERVICE|TASK|STACK|JOB]...",
+            show_default="this folder's project",
             autocompletion=complete_log,
         ),
-    ],
+    ] = None,
     follow: LogFollow = False,
     tail: LogTail = None,
     since: LogSince = None,
@@ -43,13 +46,16 @@ def logs(
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
-    Example: `meshswarm logs shop -f --tail 20`
+    Example: `meshswarm logs shop -f --tail 20`, `meshswarm logs -f web`
     """
-    options = options_of(ctx, output)
+    options, folder = options_of(ctx, output), None if targets else folder_of()
 
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-        names = [name for target in targets for name in services_of(view, target)]
+        meant = [one if one in view.stacks else full_name(view, one) for one in targets or ()]
+        names = [name for target in meant for name in services_of(view, target)]
+        if folder is not None:
+            names = [one.spec.name for one in view.services_of(stack_of(view, folder))]
         await print_logs(
             client, options, request_of(names, follow, tail, since, until, timestamps, grep)
         )

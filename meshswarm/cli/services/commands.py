@@ -4,8 +4,10 @@ from functools import partial
 from typing import Annotated
 
 import typer
+from attrs import evolve
 
 from meshswarm.actions.services import verbs
+from meshswarm.actions.services.names import full_name
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.autoscale.command import autoscale
 from meshswarm.cli.contexts.connection import ask
@@ -20,6 +22,7 @@ from meshswarm.cli.logs.options import (
     request_of,
 )
 from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
@@ -73,7 +76,7 @@ def ps(
     """
 
     def choose(view: View) -> list[Task]:
-        return view.tasks_of(view.find_service(service).id)
+        return view.tasks_of(view.find_service(full_name(view, service)).id)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
 
@@ -85,8 +88,8 @@ def inspect(ctx: typer.Context, service: Service, output: Output = None) -> None
     Example: `meshswarm service inspect shop_web -o json`
     """
     options = options_of(ctx, output)
-    view = ask(options, lambda client: client.read(*TABLES))
-    found = view.find_service(service)
+    view = ask(options, lambda client: client.read(*TABLES, Table.STACKS))
+    found = view.find_service(full_name(view, service))
     show_document(options, rows.service_document(view, found))
 
 
@@ -118,6 +121,7 @@ def logs(
     """
     options = options_of(ctx, output, stale=stale)
     request = request_of(targets, follow, tail, since, until, timestamps, grep)
+    request = evolve(request, targets=resolved(options, *targets))
     ask(options, lambda client: print_logs(client, options, request))
 
 
@@ -130,7 +134,7 @@ def scale(
     counts: Annotated[
         list[str],
         typer.Argument(
-            help="The full names of services, each with its new number of replicas.",
+            help="The names of services, each with its new number of replicas.",
             metavar="SERVICE=N...",
             autocompletion=complete_service,
         ),
@@ -141,9 +145,11 @@ def scale(
 ) -> None:
     """Change the number of replicas, and wait until they run.
 
-    Example: `meshswarm service scale shop_web=5 shop_api=2`
+    Example: `meshswarm service scale shop_web=5 shop_api=2`, `meshswarm scale web=3`
     """
     wanted = [split_count(text, "SERVICE=N", "SERVICE=N") for text in counts]
+    names = resolved(options_of(ctx), *(name for name, _ in wanted))
+    wanted = [(name, count) for name, (_, count) in zip(names, wanted, strict=True)]
     wait_s = None if detach else timeout
     act(options_of(ctx, output), partial(verbs.scale, counts=wanted, wait_s=wait_s))
 
@@ -172,4 +178,5 @@ def rm(
     Example: `meshswarm service rm shop_web`
     """
     wait_s = None if detach else timeout
+    services = resolved(options_of(ctx), *services)
     act(options_of(ctx, output), partial(verbs.remove, names=services, wait_s=wait_s))

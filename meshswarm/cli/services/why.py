@@ -2,14 +2,16 @@
 
 from collections.abc import Iterator
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
 from meshswarm.actions.checks.network_warnings import service_warnings
+from meshswarm.actions.services.names import full_name
 from meshswarm.actions.waiting.crash_output import last_lines
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.arguments import ServiceOrJob
+from meshswarm.cli.project.choice import folder_of, services_in
+from meshswarm.cli.terminal.complete import complete_service_or_job
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
 from meshswarm.cli.terminal.output import show_document
@@ -17,7 +19,7 @@ from meshswarm.client import Client
 from meshswarm.control.explain.ways_out import without_ways
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.control.explain.why import why as explain
-from meshswarm.control.explain.why_job import JobReport, why_job
+from meshswarm.control.explain.why_job import why_job
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
 from meshswarm.model.service import Service
@@ -39,7 +41,15 @@ MAX_TOLD = 50
 
 def why(
     ctx: typer.Context,
-    service: ServiceOrJob,
+    service: Annotated[
+        str | None,
+        typer.Argument(
+            help="The name of the service or job, or the beginning of a service's id.",
+            metavar="[SERVICE|JOB]",
+            autocompletion=complete_service_or_job,
+            show_default="all services of this folder's project",
+        ),
+    ] = None,
     stale: Stale = False,
     output: Output = None,
 ) -> None:
@@ -53,34 +63,39 @@ def why(
     Example: `meshswarm why shop_web`
     """
     options = options_of(ctx, output, stale=stale)
-    moment, is_read = now_ms(), options.format in (Format.TABLE, Format.WIDE)
+    if service is None:
+        folder_of()  # a usage error needs no cluster
 
-    async def look(
-        client: Client,
-    ) -> "tuple[View, JobReport | None, WhyReport | None, LastLines]":
+    async def look(client: Client) -> list[tuple[dict[str, object], list[str]]]:
         view = await client.read()
-        job = view.job_named(service)
-        if job is not None and view.service_named(service) is None:
-            of_job = why_job(view, job, moment)
-            report = of_job.run
-        else:
-            of_job, report = None, explain(view, view.find_service(service), moment)
-        return view, of_job, report, await _crashes(client, report) if report and is_read else {}
+        names = services_in(view, None) if service is None else [full_name(view, service)]
+        return [await _explained(client, view, name, options.format) for name in names]
 
-    view, of_job, report, written = ask(options, look)
-    traffic = {} if of_job else traffic_document(view, view.find_service(service))
+    found = ask(options, look)
     if options.format in (Format.JSON, Format.YAML):
-        show_document(options, cast("dict[str, object]", plain(of_job or report)) | traffic)
-        return
-    lines = [] if of_job is None or options.format is Format.NAME else [*of_job.summary]
-    if report is not None:
-        is_short = options.format is Format.NAME
-        slots = (_name(report, slot) for slot in report.slots)
-        lines += slots if is_short else in_lines(report, moment, written)
+        documents = [document for document, _ in found]
+        show_document(options, documents if service is None else documents[0])
+    elif texts := ["\n".join(lines) for _, lines in found if lines]:
+        print(*texts, sep="\n" if options.format is Format.NAME else "\n\n")
+
+
+async def _explained(
+    client: Client, view: View, name: str, form: Format
+) -> tuple[dict[str, object], list[str]]:
+    """Return the explanation of one service or job, as a document and in lines."""
+    moment, is_read = now_ms(), form in (Format.TABLE, Format.WIDE)
+    job = view.job_named(name) if view.service_named(name) is None else None
+    of_job = why_job(view, job, moment) if job else None
+    report = of_job.run if of_job else explain(view, view.find_service(name), moment)
+    traffic = {} if of_job else traffic_document(view, view.find_service(name))
+    lines = [*of_job.summary] if of_job and is_read else []
+    if report is not None and is_read:
+        lines += in_lines(report, moment, await _crashes(client, report))
+    elif report is not None:
+        lines += (_name(report, slot) for slot in report.slots)
     if is_read and traffic.get("traffic"):
         lines += ["", *traffic["traffic"]]
-    if lines:
-        print("\n".join(lines))
+    return cast("dict[str, object]", plain(of_job or report)) | traffic, lines
 
 
 def traffic_document(view: View, service: Service) -> dict[str, Any]:

@@ -1,6 +1,8 @@
 """`meshswarm stack`: list, roll back and remove stacks, and show their tasks and logs."""
 
+import sys
 from functools import partial
+from typing import Annotated
 
 import typer
 
@@ -16,15 +18,18 @@ from meshswarm.cli.logs.options import (
     request_of,
 )
 from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.stacks import revisions
 from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
 from meshswarm.cli.terminal import rows
-from meshswarm.cli.terminal.arguments import Stack, Stacks
+from meshswarm.cli.terminal.arguments import Stack
+from meshswarm.cli.terminal.complete import complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.cli.terminal.progress import act
+from meshswarm.cli.terminal.question import confirm
 from meshswarm.client import Client
 from meshswarm.errors import NotFound
 from meshswarm.model.task import Task
@@ -45,7 +50,7 @@ def ls(
 ) -> None:
     """List the stacks and the number of their running tasks.
 
-    Example: `meshswarm stack ls -o json`
+    Example: `meshswarm stack ls -o json`, `meshswarm ls`
     """
 
     async def make(_: Client, view: View) -> Listing:
@@ -119,7 +124,15 @@ for command in (revisions.history, revisions.diff, revisions.rollback):
 @app.command("rm")
 def rm(
     ctx: typer.Context,
-    stacks: Stacks,
+    stacks: Annotated[
+        list[str] | None,
+        typer.Argument(
+            help="The names of the stacks.",
+            metavar="[STACK]...",
+            show_default="that of this folder, after asking",
+            autocompletion=complete_stack,
+        ),
+    ] = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -130,6 +143,12 @@ def rm(
 
     Example: `meshswarm stack rm shop`
     """
+    if not stacks and sys.stdin.isatty():
+        view = ask(options_of(ctx), lambda client: client.read(Table.STACKS))
+        stacks = [stack_of(view, folder_of())]
+        confirm(f"this removes stack {stacks[0]}, with any unnamed volumes", "Remove?", yes=False)
+    if not stacks:  # an empty variable in a script must not remove the folder's stack
+        raise typer.BadParameter("name a stack; `meshswarm down` removes that of this folder")
     wait_s = None if detach else timeout
     act(options_of(ctx, output), partial(verbs.remove_stacks, stacks=stacks, wait_s=wait_s))
     for name in stacks:

@@ -1,10 +1,15 @@
 """`meshswarm compose`: print a resolved project, and list the supported attributes."""
 
-from typing import Annotated
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from meshswarm.actions.stacks.project import find_project, read
+from meshswarm.cli.project.choice import folder_of
 from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
@@ -14,9 +19,54 @@ from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import check, resolved
 from meshswarm.compose.resolved.canonical import config_of, for_json
 
-app = typer.Typer(
-    no_args_is_help=True, help="Resolve Compose files; list the supported attributes."
-)
+
+class _WithRootCommands(TyperGroup):
+    """Lets `meshswarm compose up` mean `meshswarm up`."""
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        own = super().get_command(ctx, cmd_name)
+        return own or ctx.find_root().command.commands.get(cmd_name)
+
+
+app = typer.Typer(no_args_is_help=True, cls=_WithRootCommands)
+
+
+@app.callback()
+def choose(
+    ctx: typer.Context,
+    files: Files = None,
+    name: Name = None,
+    profiles: Profiles = None,
+    env_files: EnvFiles = None,
+) -> None:
+    """Resolve Compose files; list the supported attributes.
+
+    `up`, `logs`, `exec` and the other commands work here too, for the project that these options
+    choose. So `meshswarm compose` can replace `docker compose` in a script.
+    """
+    if name is not None:
+        folder_of(name)  # refuses an empty name
+    variables = {
+        "COMPOSE_FILE": "\n".join(files or ()),
+        "COMPOSE_PATH_SEPARATOR": "\n" if files else "",
+        "COMPOSE_PROJECT_NAME": name,
+        "COMPOSE_PROFILES": ",".join(profiles or ()),
+        "COMPOSE_ENV_FILES": ",".join(env_files or ()),
+    }
+    for key, value in variables.items():
+        if value:
+            ctx.with_resource(_variable(key, value))
+
+
+@contextmanager
+def _variable(key: str, value: str) -> Iterator[None]:
+    before, os.environ[key] = os.environ.get(key), value
+    try:
+        yield
+    finally:
+        del os.environ[key]
+        if before is not None:
+            os.environ[key] = before
 
 
 @app.command("config")

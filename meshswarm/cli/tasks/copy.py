@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 from attrs import frozen
 
+from meshswarm.actions.services.names import full_name
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks.archives import Reader, Writer, pack, unpack
@@ -146,8 +147,8 @@ async def _bring(client: Client, local: Path, name: str, there: Place) -> tuple[
 
 
 async def _task_of(client: Client, place: Place) -> tuple[View, Task]:
-    view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
-    return view, running_task(view, place.target or "")
+    view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES, Table.STACKS)
+    return view, running_task(view, full_name(view, place.target or ""))
 
 
 async def _finished(pipe: RemotePipe, said: bytearray, path: str) -> str:

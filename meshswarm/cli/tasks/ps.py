@@ -5,6 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.actions.services.names import full_name
+from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
@@ -56,6 +58,8 @@ def ps(
     """
 
     def choose(view: View) -> Iterable[Task]:
+        if target is None and ctx.parent is not None and ctx.parent.info_name == "compose":
+            return tasks_of_stack(view, stack_of(view, folder_of()))
         return view.tasks.values() if target is None else _tasks_of(view, target)
 
     show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
@@ -98,7 +102,8 @@ def _tasks_of(view: View, target: str) -> list[Task]:
         return tasks_of_stack(view, target)
     if service is None and node is not None:
         return view.tasks_on(node.id)
+    name = full_name(view, target)
     try:
-        return view.tasks_of(view.find_service(target).id)
+        return view.tasks_of(view.find_service(name).id)
     except NotFound as error:
         raise NotFound(f"there is no stack, service or node {target!r}", hint=error.hint) from None

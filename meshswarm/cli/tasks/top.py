@@ -12,8 +12,11 @@ from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.text import Text
 
+from meshswarm.actions.services import names
+from meshswarm.actions.stacks.folder import find_folder
 from meshswarm.answers import NodeStats
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.project.choice import services_in
 from meshswarm.cli.tasks.top_rows import Usage, usage
 from meshswarm.cli.terminal.console import PlainConsole
 from meshswarm.cli.terminal.local_terminal import key_pressed
@@ -76,28 +79,39 @@ def top(
     ] = Seconds(2),
     sort: Annotated[Sort, typer.Option(help="Sort services and tasks by this value.")] = Sort.CPU,
     once: Annotated[
-        bool, typer.Option("--once", help="Measure once and exit, as in a pipe.")
+        bool, typer.Option("--once", "--no-stream", help="Measure once and exit, as in a pipe.")
     ] = False,
     output: Output = None,
+    services: Annotated[
+        list[str] | None,
+        typer.Argument(
+            help="The names of the services.",
+            metavar="[SERVICE]...",
+            show_default="all services; for `stats` in a project's folder, those of the project",
+        ),
+    ] = None,
 ) -> None:
     """Show the processor and memory use of tasks; `q` quits.
 
     100% is one processor, and for a node all its processors. In a pipe the command measures once
     and exits.
 
-    Example: `meshswarm top --sort memory`
+    Example: `meshswarm top --sort memory`, `meshswarm stats web`
     """
     if interval < LEAST_INTERVAL_S:
         raise typer.BadParameter("it must be at least 0.5s", param_hint="--interval")
     options = options_of(ctx, output)
+    only = None
+    if services or (ctx.info_name == "stats" and find_folder() is not None):
+        only = services_in(ask(options, lambda client: client.read(*names.TABLES)), services)
     is_live = not once and is_terminal(options) and options.format in (Format.TABLE, Format.WIDE)
     try:
         ask(
             options,
             lambda client: (
-                _live(client, interval, sort.value)
+                _live(client, interval, sort.value, only)
                 if is_live
-                else _print_once(client, options, sort.value)
+                else _print_once(client, options, sort.value, only)
             ),
         )
     except KeyboardInterrupt:
@@ -105,7 +119,9 @@ def top(
             raise
 
 
-async def _print_once(client: "Client", options: Options, sort: str) -> None:
+async def _print_once(
+    client: "Client", options: Options, sort: str, only: Collection[str] | None
+) -> None:
     view = await _read(client)
     before, after = await measured_twice(client, view)
     for node in view.sorted_nodes():
@@ -113,7 +129,7 @@ async def _print_once(client: "Client", options: Options, sort: str) -> None:
             say(f"warning: {node.name} is {node.state.value} and was not measured")
         elif after[node.id] is before[node.id]:
             say(f"warning: {node.name} answered only once, so its processor time is not known")
-    looked = usage(view, before, after, sort)
+    looked = usage(view, before, after, sort, only)
     match options.format:
         case Format.JSON | Format.YAML:
             show_document(options, looked.document())
@@ -126,7 +142,9 @@ async def _print_once(client: "Client", options: Options, sort: str) -> None:
                 show(options, listing)
 
 
-async def _live(client: "Client", interval_s: float, sort: str) -> None:
+async def _live(
+    client: "Client", interval_s: float, sort: str, only: Collection[str] | None
+) -> None:
 
     console = PlainConsole()
     before: dict[NodeId, NodeStats] = {}
@@ -137,7 +155,7 @@ async def _live(client: "Client", interval_s: float, sort: str) -> None:
         while not ends.is_set():
             view = await _read(client)
             after = await measured(client, view)
-            looked = usage(view, before, after, sort)
+            looked = usage(view, before, after, sort, only)
             live.update(drawn(looked, console.height, interval_s), refresh=True)
             with suppress(TimeoutError):
                 async with asyncio.timeout(interval_s if before else SNAPSHOT_S):

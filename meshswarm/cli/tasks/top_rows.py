@@ -4,7 +4,7 @@ Processor time is in percent of one processor, as in `docker stats`. For a node 
 all its processors.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from attrs import frozen
 
@@ -39,14 +39,25 @@ class Usage:
         }
 
 
-def usage(view: View, before: Measures, after: Measures, sort: str = "cpu") -> Usage:
+def usage(
+    view: View,
+    before: Measures,
+    after: Measures,
+    sort: str = "cpu",
+    only: Collection[str] | None = None,
+) -> Usage:
     """Return the rows in the order of `sort`. Processor time needs two measurements of a node."""
     live = [task for task in view.tasks.values() if task.is_live]
+    live = [task for task in live if only is None or task.service_name in only]
     tasks = sorted(
         (_task_row(view, task, before, after) for task in live),
         key=lambda row: str(row["name"]),
     )
-    services = [_service_row(view, name, tasks) for name in sorted(view.service_ids)]
+    services = [
+        _service_row(view, name, tasks)
+        for name in sorted(view.service_ids)
+        if only is None or name in only
+    ]
     nodes = [
         _node_row(view, node.id, before.get(node.id), after.get(node.id))
         for node in view.sorted_nodes()

@@ -16,7 +16,7 @@ from meshswarm.cli.terminal.complete import (
 Service = Annotated[
     str,
     typer.Argument(
-        help="The full name of the service, such as shop_web, or the beginning of its id.",
+        help="The name of the service, such as web or shop_web, or the beginning of its id.",
         metavar="SERVICE",
         autocompletion=complete_service,
     ),
@@ -25,7 +25,7 @@ Service = Annotated[
 Services = Annotated[
     list[str],
     typer.Argument(
-        help="The full names of the services, or the beginnings of their ids.",
+        help="The names of the services, or the beginnings of their ids.",
         metavar="SERVICE...",
         autocompletion=complete_service,
     ),
@@ -84,7 +84,7 @@ ServiceOrJob = Annotated[
 JobNames = Annotated[
     list[str],
     typer.Argument(
-        help="The full names of the jobs, or the beginnings of their ids.",
+        help="The names of the jobs, or the beginnings of their ids.",
         metavar="JOB...",
         autocompletion=complete_job,
     ),
@@ -102,7 +102,7 @@ JobsOrRuns = Annotated[
 JobName = Annotated[
     str,
     typer.Argument(
-        help="The full name of the job, or the beginning of its id.",
+        help="The name of the job, or the beginning of its id.",
         metavar="JOB",
         autocompletion=complete_job,
     ),

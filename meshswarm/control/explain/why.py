@@ -37,6 +37,7 @@ from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volume_sets import set_among, set_of
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
@@ -189,6 +190,8 @@ def _none_wanted(service: Service) -> str:
     if goes_to_zero(service.spec):
         work = "request" if is_routed(service.spec) else "work"
         return f"it is idle, and autoscaling starts it for the next {work}"
+    if is_stopped(service.spec):
+        return f"it is stopped; `meshswarm start {service.spec.name}` starts it"
     return "it is scaled to 0"
 
 

@@ -57,6 +57,15 @@ class Owners:
             return self._of_volume(name)
         return self.claimed.get((kind, name), self.by_name(name))
 
+    def is_private(self, volume: str, stack: str) -> bool:
+        """Return whether the stack owns the volume, and nobody mounts it as another's."""
+        return self.of(VOLUME, volume) == stack and all(
+            defines and spec.stack == stack
+            for spec in self.specs
+            for (kind, name), defines in uses_of(spec)
+            if kind == VOLUME and can_mean(name, volume)
+        )
+
     def of_spec(self, spec: ServiceSpec) -> str:
         """Return the stack of a service, which may have been created without one."""
         return spec.stack or self.by_name(spec.name)

@@ -12,6 +12,7 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision, stack_revision_key
 from meshswarm.model.task import TaskState
+from meshswarm.store.lookups.stopped import started
 from meshswarm.store.view import View
 
 
@@ -89,13 +90,13 @@ def restored_spec(view: View, revision: StackRevision, *, with_data: bool = Fals
     migrations = {spec.name for spec in migrations_of(revision.spec) if not with_data}
 
     def restored(spec: ServiceSpec) -> ServiceSpec:
-        present = view.service_named(spec.name)
+        present, spec = view.service_named(spec.name), started(spec)
         if present is None or (present.spec.mode, present.spec.stack) != (spec.mode, spec.stack):
             return spec
         if spec.name in migrations and _has_completed(view, present):
             return evolve(spec, task=present.spec.task, replicas=present.spec.replicas)
         if spec.name in revision.note.without_replicas:
-            return evolve(spec, replicas=present.spec.replicas)
+            return evolve(spec, replicas=started(present.spec).replicas)
         return spec
 
     return evolve(revision.spec, services=tuple(map(restored, revision.spec.services)))

@@ -12,6 +12,7 @@ from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services import verbs
 from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.registries.options import Pull, ResolveImage, WithRegistryAuth
 from meshswarm.cli.services.update import flags, spec_edits
 from meshswarm.cli.stacks.revision_options import Yes, confirm
@@ -46,6 +47,7 @@ def update(
     edit = spec_edits.joined(flags.edits(given))
     if pull and resolve is not Resolve.ALWAYS:
         raise typer.BadParameter(f"give either --pull or --resolve-image {resolve.value}")
+    (service,) = resolved(options_of(ctx), service)
     has_image = given["image"] is not None
     image = ImageUpdate(has_image=has_image, pull=pull, resolve=resolve, with_logins=with_logins)
     wait_s = None if detach else timeout
@@ -96,6 +98,7 @@ def rollback(
     Example: `meshswarm service rollback shop_web --to 3`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
+    (service,) = resolved(options_of(ctx), service)
     finding = partial(verbs.secrets_of_rollback, name=service, to=to)
     if not yes and sys.stdin.isatty() and (secrets := ask(options, finding)):
         confirm(secrets_in_words(secrets))
@@ -109,6 +112,7 @@ def pause(ctx: typer.Context, service: Service, output: Output = None) -> None:
 
     Example: `meshswarm service pause shop_web`
     """
+    (service,) = resolved(options_of(ctx), service)
     act(options_of(ctx, output), partial(verbs.pause, name=service))
 
 
@@ -134,6 +138,7 @@ def resume(
     Example: `meshswarm service resume shop_web --step`
     """
     wait_s = None if detach else timeout
+    (service,) = resolved(options_of(ctx), service)
     act(options_of(ctx, output), partial(verbs.resume, name=service, step=step, wait_s=wait_s))
 
 
@@ -151,4 +156,5 @@ def restart(
     Example: `meshswarm service restart shop_web`
     """
     wait_s = None if detach else timeout
+    services = resolved(options_of(ctx), *services)
     act(options_of(ctx, output), partial(verbs.restart, names=services, wait_s=wait_s))

@@ -1,0 +1,87 @@
+"""Deploy only some services of a project, and leave the rest of its stack as it is. Pure."""
+
+from collections.abc import Collection, Iterable
+
+from attrs import evolve
+
+from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import NotFound
+from meshswarm.model.file import FileKind
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.handlers.jobs import jobs_of
+from meshswarm.store.handlers.services import is_of_job
+from meshswarm.store.view import View
+
+
+def selected(stack: StackSpec, names: Iterable[str], *, with_needed: bool) -> frozenset[str]:
+    """Return the full names of these services and jobs, and of those that they depend on.
+
+    :raises NotFound: if the file lacks one of the names.
+    """
+    specs, prefix = {one.name: one for one in specs_of(stack)}, f"{stack.name}_"
+    waiting = [name if name in specs else prefix + name for name in names]
+    if unknown := [name for name in waiting if name not in specs]:
+        raise NotFound(
+            f"the project {stack.name} has no service {unknown[0].removeprefix(prefix)!r}",
+            hint=f"it has {', '.join(sorted(name.removeprefix(prefix) for name in specs))}",
+        )
+    found: set[str] = set()
+    while waiting:
+        if (name := waiting.pop()) in specs and name not in found:
+            found.add(name)
+            if with_needed:
+                waiting += [one.service for one in specs[name].depends_on]
+                waiting += filter(None, [specs[name].task.anchor_service])
+    return frozenset(found)
+
+
+def part_of(stack: StackSpec, only: Collection[str]) -> StackSpec:
+    """Return the stack with only these services and jobs; the whole stack if none is named."""
+    if not only:
+        return stack
+    return evolve(
+        stack,
+        services=tuple(one for one in stack.services if one.name in only),
+        jobs=tuple(one for one in stack.jobs if one.name in only),
+    )
+
+
+def builds_for(loaded: Loaded, only: Collection[str]) -> tuple[Build, ...]:
+    """Return the builds of the images that these services run; all builds if none is named."""
+    images = {one.task.image for one in specs_of(part_of(loaded.spec, only))}
+    return tuple(one for one in loaded.builds if not only or images & {*one.recipe.names})
+
+
+def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:
+    """Return the stack in which all services and jobs but `only` are as the cluster has them."""
+    if not only:
+        return stack
+    part = part_of(stack, only)
+    services = (one.spec for one in view.services_of(stack.name) if not is_of_job(view, one))
+    jobs = (one.spec for one in jobs_of(view, stack.name))
+    return evolve(
+        stack,
+        services=(*part.services, *(one for one in services if one.name not in only)),
+        jobs=(*part.jobs, *(one for one in jobs if one.name not in only)),
+    )
+
+
+def narrowed(view: View, loaded: Loaded, only: Collection[str]) -> Loaded:
+    """Return the project as if only these services, and the files that they use, had changed."""
+    specs = specs_of(part_of(loaded.spec, only))
+    used = {(use.kind, use.source) for spec in specs for use in spec.task.files}
+    files = tuple(one for one in loaded.files if (one.kind, one.name) in used)
+    present = view.stacks.get(loaded.spec.name)
+
+    def own(kind: FileKind, had: Iterable[str]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((*had, *(one.name for one in files if one.kind is kind))))
+
+    spec = evolve(
+        with_rest(view, loaded.spec, only),
+        configs=own(FileKind.CONFIG, present.configs if present else ()),
+        secrets=own(FileKind.SECRET, present.secrets if present else ()),
+    )
+    taken = tuple(one for one in loaded.taken if any(part in files for part in one.contents))
+    return evolve(loaded, spec=spec, files=files, taken=taken)

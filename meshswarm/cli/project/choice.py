@@ -1,0 +1,71 @@
+"""Find the stack and the services that a command means."""
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.services.names import TABLES, full_name
+from meshswarm.actions.stacks.folder import Folder, find_folder
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.complete import complete_service, complete_stack
+from meshswarm.cli.terminal.options import Options
+from meshswarm.errors import NotFound
+from meshswarm.store.view import View
+
+SomeServices = Annotated[
+    list[str] | None,
+    typer.Argument(
+        help="The names of the services.",
+        metavar="[SERVICE]...",
+        autocompletion=complete_service,
+        show_default="all services of this folder's project",
+    ),
+]
+Project = Annotated[
+    str | None,
+    typer.Option(
+        "--project-name",
+        "-p",
+        metavar="STACK",
+        help="The name of the stack.",
+        autocompletion=complete_stack,
+        show_default="that of this folder's project",
+    ),
+]
+
+
+def folder_of(project: str | None = None) -> Folder:
+    """Return the named project, or that of the working directory. Raise a usage error for none."""
+    if project == "":  # as from a variable that a script has not set
+        raise typer.BadParameter("the name is empty", param_hint="--project-name")
+    if (folder := find_folder(name=project)) is None:
+        raise typer.BadParameter(
+            "there is no Compose file here; go to a project's folder, or name what you mean"
+        )
+    return folder
+
+
+def stack_of(view: View, folder: Folder) -> str:
+    """Return the folder's stack, which must exist and must not run another folder's project."""
+    if folder.stack not in view.stacks:
+        hint = "`meshswarm up -d` deploys a project; `meshswarm ls` lists the stacks"
+        raise NotFound(f"there is no stack {folder.stack!r}", hint=hint)
+    folder.is_source(view)
+    return folder.stack
+
+
+def services_in(view: View, names: Sequence[str] | None, project: str | None = None) -> list[str]:
+    """Return the full names of these services, or of all that the project has besides jobs."""
+    if not names:
+        services = view.services_of(stack_of(view, folder_of(project)))
+        return [one.spec.name for one in services if not one.spec.mode.is_job]
+    folder = cache(lambda: find_folder() if project is None else folder_of(project))
+    return [view.find_service(full_name(view, name, folder)).spec.name for name in names]
+
+
+def resolved(options: Options, *names: str) -> list[str]:
+    """Ask the cluster for the full names of these services or jobs."""
+    view = ask(options, lambda client: client.read(*TABLES))
+    return [full_name(view, name) for name in names]

@@ -1,0 +1,186 @@
+"""`meshswarm stop|start|restart|rollback|port`: commands for a project or some of its services."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.services import names, stopping, verbs
+from meshswarm.actions.stacks.addresses import published
+from meshswarm.actions.stacks.changes import completed
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.project.choice import Project, SomeServices, folder_of, services_in, stack_of
+from meshswarm.cli.services.update import update_command
+from meshswarm.cli.stacks import revisions
+from meshswarm.cli.stacks.revision_options import Yes
+from meshswarm.cli.terminal.arguments import Service
+from meshswarm.cli.terminal.complete import complete_service
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    Detach,
+    Format,
+    Options,
+    Output,
+    Timeout,
+    options_of,
+)
+from meshswarm.cli.terminal.output import show_document
+from meshswarm.cli.terminal.progress import act
+from meshswarm.cli.terminal.question import confirm
+from meshswarm.errors import Conflict, NotFound
+from meshswarm.formats.wording import listed
+from meshswarm.reports.plain import plain
+from meshswarm.store.handlers.jobs import jobs_of
+from meshswarm.store.lookups.stopped import started
+from meshswarm.store.view import Table, View
+
+
+def stop(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    project: Project = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Delete unnamed volumes without asking.")
+    ] = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Stop services, and remember their replicas.
+
+    `start`, `up` and `deploy` bring them back. Named volumes stay. Unnamed volumes are deleted with
+    their tasks, so the command asks first if there are any.
+
+    Example: `meshswarm stop web`
+    """
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    view = _read(options)
+    chosen = _lasting(view, services, project)
+    if loss := stopping.unnamed_loss(view, chosen):
+        confirm(loss, "Stop?", yes=yes)
+    act(options, partial(stopping.stop, names=chosen, with_unnamed=bool(loss), wait_s=wait_s))
+    if not services and (jobs := jobs_of(view, folder_of(project).stack)):
+        left = listed([job.spec.name for job in jobs])
+        say(f"note: jobs are not stopped; `meshswarm job pause JOB` does that for {left}")
+
+
+def start(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    project: Project = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Start stopped services with the replicas they had.
+
+    Example: `meshswarm start web`
+    """
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    view = _read(options)
+    chosen = _lasting(view, services, project)
+    act(options, partial(stopping.start, names=chosen, wait_s=wait_s))
+    for spec in (started(view.find_service(name).spec) for name in chosen):
+        if not spec.replicas and spec.autoscale is None:
+            say(f"note: {spec.name} is scaled to 0; `meshswarm scale {spec.name}=1` runs it")
+
+
+def restart(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    project: Project = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Replace the tasks of services, and start stopped ones.
+
+    Example: `meshswarm restart web`
+    """
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    chosen = _lasting(_read(options), services, project)
+    act(options, partial(verbs.restart, names=chosen, wait_s=wait_s))
+
+
+def rollback(
+    ctx: typer.Context,
+    service: Annotated[
+        str | None,
+        typer.Argument(
+            help="The name of a service.",
+            metavar="[SERVICE]",
+            autocompletion=complete_service,
+            show_default="the whole stack of this folder's project",
+        ),
+    ] = None,
+    project: Project = None,
+    to: Annotated[
+        int | None,
+        typer.Option(metavar="REVISION", min=1, help="The revision of the stack or service."),
+    ] = None,
+    yes: Yes = False,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Return a project or service to its previous revision.
+
+    This is short for `stack rollback` and `service rollback`.
+
+    Example: `meshswarm rollback`, `meshswarm rollback web`
+    """
+    view = _read(options_of(ctx, output))
+    if service is None:
+        stack = stack_of(view, folder_of(project))
+        revisions.rollback(ctx, stack, to, yes=yes, detach=detach, timeout=timeout, output=output)
+    else:
+        (name,) = services_in(view, [service], project)
+        update_command.rollback(ctx, name, to, detach, timeout, output, yes)
+
+
+def port(
+    ctx: typer.Context,
+    service: Service,
+    inside: Annotated[
+        str | None,
+        typer.Argument(
+            help="The port in the container, such as 80 or 53/udp.",
+            metavar="[PORT]",
+            show_default="all ports",
+        ),
+    ] = None,
+    project: Project = None,
+    output: Output = None,
+) -> None:
+    """Print the addresses at which a port is published.
+
+    Example: `meshswarm port web 80`
+    """
+    options = options_of(ctx, output)
+    view = _read(options)
+    (name,) = services_in(view, [service], project)
+    found = view.find_service(name)
+    ports = [one for one in found.spec.task.ports if inside in (None, one.inside, str(one.target))]
+    if not ports:
+        raise NotFound(
+            f"{name} publishes no port {inside or ''}".rstrip(),
+            hint=f"`meshswarm port-forward {name} {inside or 'PORT'}` reaches it from this host",
+        )
+    if not (addresses := published(view, found, ports)):
+        raise Conflict(f"no task of {name} serves", hint=f"meshswarm why {name}")
+    if options.format in (Format.JSON, Format.YAML):
+        show_document(options, plain(addresses))
+    else:
+        print("\n".join(dict.fromkeys(one.address for one in addresses)))
+
+
+def _read(options: Options) -> View:
+    return ask(options, lambda client: client.read(*names.TABLES, Table.TASKS, Table.NODES))
+
+
+def _lasting(view: View, services: Sequence[str] | None, project: str | None) -> list[str]:
+    """Return the named services, or all but completed ones, so that no migration runs again."""
+    over = [] if services else completed(view, folder_of(project).stack)
+    return [one for one in dict.fromkeys(services_in(view, services, project)) if one not in over]

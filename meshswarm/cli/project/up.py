@@ -1,0 +1,153 @@
+"""`meshswarm up|build|pull`: deploy a project or some of its services, and get their images."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Annotated
+
+import typer
+from attrs import evolve
+
+from meshswarm.actions.events import warn
+from meshswarm.actions.stacks import images
+from meshswarm.actions.stacks.deploy import deploy
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.project import find_project, load
+from meshswarm.actions.stacks.selection import part_of, selected
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.logs.options import request_of
+from meshswarm.cli.logs.stream import print_logs
+from meshswarm.cli.project.choice import SomeServices
+from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
+from meshswarm.cli.stacks.deploy import Replace
+from meshswarm.cli.stacks.ending import refusals_reported, reported
+from meshswarm.cli.stacks.project import EnvFiles, Files, Name, Profiles
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.progress import printing
+from meshswarm.compose.convert.profiles import ALL
+from meshswarm.compose.load import Loaded
+from meshswarm.compose.project import Project
+
+EARLIER_LINES = 100
+"""How many earlier lines of each task `up` prints before it follows the logs."""
+
+
+def up(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    detach: Annotated[
+        bool,
+        typer.Option(
+            "--detach", "--wait", "-d", help="Return once the services run; show no logs."
+        ),
+    ] = False,
+    files: Files = None,
+    name: Name = None,
+    profiles: Profiles = None,
+    env_files: EnvFiles = None,
+    build: Rebuild = None,
+    build_on: BuildOn = None,
+    no_deps: Annotated[
+        bool, typer.Option("--no-deps", help="Leave out the services that these depend on.")
+    ] = False,
+    remove_orphans: Annotated[
+        bool,
+        typer.Option(
+            "--remove-orphans",
+            help="Remove the services that are not in the file, or whose profile is not chosen.",
+        ),
+    ] = False,
+    replace: Replace = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Deploy this folder's project, and follow its logs.
+
+    Stopped services start again. If you name services, only these and their dependencies change.
+    Ctrl-C ends the logs, and the services keep running. `deploy` has further options.
+
+    Example: `meshswarm up -d`, `meshswarm up -d --build web`
+    """
+    options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
+    if services and (remove_orphans or replace):
+        raise typer.BadParameter("--remove-orphans and --replace need the whole project")
+    with refusals_reported(options, is_deploy=True):
+        project = find_project(None, files, name, profiles, env_files)
+        loaded, only = _load(options, project, services or (), with_needed=not no_deps)
+    choices = Choices(
+        project=project,
+        only=only,
+        keeps_orphans=not (remove_orphans or replace),
+        replace=replace,
+        rebuild=rebuild,
+        build_on=build_on,
+    )
+    with reported(options, loaded) as tell:
+        ask(options, partial(deploy, loaded=loaded, choices=choices, wait_s=timeout, tell=tell))
+    names = [one.name for one in part_of(loaded.spec, only).services]
+    if names and not detach and options.format in (Format.TABLE, Format.WIDE):
+        say("following the logs; after Ctrl-C the services keep running")
+        request = request_of(names, True, EARLIER_LINES, None, None, False)
+        ask(options, lambda client: print_logs(client, options, request))
+
+
+def build(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    files: Files = None,
+    name: Name = None,
+    profiles: Profiles = None,
+    env_files: EnvFiles = None,
+    build_on: Annotated[
+        str | None, typer.Option(metavar="NODE", help="Build with the Docker engine of this node.")
+    ] = None,
+    no_cache: Annotated[
+        bool, typer.Option("--no-cache", help="Run every step of the Dockerfiles again.")
+    ] = False,
+    output: Output = None,
+) -> None:
+    """Build a project's images for its next deploy.
+
+    Example: `meshswarm build web`
+    """
+    options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
+    loaded, only = _load(options, project, services or ())
+    if no_cache:
+        builds = (evolve(one, recipe=evolve(one.recipe, no_cache=True)) for one in loaded.builds)
+        loaded = evolve(loaded, builds=tuple(builds))
+    choices = Choices(project=project, only=only, build_on=build_on)
+    with printing(options) as tell:
+        ask(options, lambda client: images.build(client, loaded, choices, tell=tell))
+
+
+def pull(
+    ctx: typer.Context,
+    services: SomeServices = None,
+    files: Files = None,
+    name: Name = None,
+    profiles: Profiles = None,
+    env_files: EnvFiles = None,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Pull a project's images for its next deploy.
+
+    The nodes that run a service pull its image. For a new service, one suitable node does.
+
+    Example: `meshswarm pull`
+    """
+    options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
+    loaded, only = _load(options, project, services or ())
+    with printing(options) as tell:
+        ask(options, lambda client: images.pull(client, loaded, only, timeout, tell=tell))
+
+
+def _load(
+    options: Options, project: Project, names: Sequence[str], *, with_needed: bool = False
+) -> tuple[Loaded, frozenset[str]]:
+    """Return the project and the chosen services. A named service needs no `--profile`."""
+    loaded = load(project)
+    if loaded.left_out & {*names, *(f"{loaded.spec.name}_{name}" for name in names)}:
+        loaded = load(evolve(project, profiles=(ALL,)))
+    warn(options.on_notice, loaded.warnings)
+    return loaded, selected(loaded.spec, names, with_needed=with_needed)

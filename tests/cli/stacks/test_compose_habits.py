@@ -1,0 +1,143 @@
+"""The commands of Compose act on the project of the folder, and on nothing else."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+from meshswarm.cli.disks.survey import Survey
+from meshswarm.cli.main import main
+from meshswarm.model.disk_use import Item, ItemKind
+from meshswarm.model.task import TaskState
+from meshswarm.store.lookups.stopped import LABEL, started
+from tests.support.fake_cluster import FakeClient, cluster_of, running, service, with_task
+
+FILE = """
+services:
+  web: {command: [web, v1], depends_on: [db], x-meshswarm: {runtime: process}}
+  db: {command: [db, v1], x-meshswarm: {runtime: process}}
+  agent: {command: [agent, v1], deploy: {mode: global}, x-meshswarm: {runtime: process}}
+  api:
+    command: [api, v1]
+    mem_limit: 64m
+    x-meshswarm: {runtime: process, autoscale: {min: 1, max: 5, target: {memory: 70%}}}
+  debug: {command: [debug, v1], profiles: [tools], x-meshswarm: {runtime: process}}
+"""
+
+
+class Shop(FakeClient):
+    def __call__(self, line):
+        return main(line.split(), self.connect)
+
+    def specs(self):
+        return {one.spec.name[5:]: one.spec for one in self.view.services_of("shop")}
+
+    def live(self):
+        return sorted(one.service_name for one in self.view.tasks.values() if one.is_live)
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    (tmp_path / "shop").mkdir()
+    monkeypatch.chdir(tmp_path / "shop")
+    Path("compose.yaml").write_text(FILE)
+    client = Shop(cluster_of("n1", "n2"))
+    client.on_change = running
+    assert client("up -d") == 0
+    return client
+
+
+@pytest.mark.parametrize("back", ["start", "up -d", "restart"])
+def test_stopped_services_come_back_as_they_were(shop, back):
+    assert shop("scale web=3 api=4") == 0
+    before = shop.specs(), shop.live()
+    assert (shop("stop"), shop("stop"), shop.live()) == (0, 0, [])
+    assert shop(back) == 0
+    assert before == (shop.specs(), shop.live())
+
+
+def test_scaling_and_a_rollback_end_a_stop(shop, capsys):
+    assert [0] * 4 == list(map(shop, ["scale web=3", "stop", "why web", "scale api=2"]))
+    assert "it is stopped" in capsys.readouterr().out
+    assert shop.specs()["api"].autoscale is not None
+    assert (shop("scale agent=2"), shop("rollback --to 1")) == (3, 0)
+    assert shop.specs()["web"].replicas == 3
+
+
+@pytest.mark.parametrize("label", ["", "[]", '{"replicas": "x"}'])
+def test_a_service_with_a_damaged_label_still_starts(label):
+    assert started(evolve(service("a_b", 0), labels={LABEL: label})) == service("a_b", 1)
+
+
+@pytest.mark.parametrize("line", ["stop db", "down"])
+def test_unnamed_volumes_go_only_with_consent(shop, line, capsys):
+    shop.view = with_task(
+        shop.view, "shop_db", 2, "n1", TaskState.RUNNING, has_unnamed_volumes=True
+    )
+    assert (shop(line), shop.specs()["db"].replicas) == (3, 1)
+    assert "unnamed volumes of shop_db" in capsys.readouterr().err
+    assert shop(f"{line} --yes") == 0
+
+
+@pytest.mark.parametrize(("words", "new"), [("web", {"web", "db"}), ("--no-deps web", {"web"})])
+def test_up_with_names_leaves_the_other_services_alone(shop, words, new):
+    assert shop("stop api") == 0
+    before = shop.specs()
+    Path("compose.yaml").write_text(FILE.replace("v1", "v2").replace("agent:", "other:"))
+    assert (shop("up -d wbe"), shop(f"up -d {words}")) == (5, 0)
+    assert before.keys() == shop.specs().keys()
+    assert new == {name for name, spec in shop.specs().items() if spec != before[name]}
+
+
+def test_up_removes_services_only_on_request(shop):
+    assert (shop("up -d debug"), shop("up -d"), "debug" in shop.specs()) == (0, 0, True)
+    assert (shop("up -d --remove-orphans"), "debug" in shop.specs()) == (0, False)
+
+
+@pytest.mark.parametrize(("copy", "name"), [("../other/shop", ""), ("../copy", "name: shop")])
+def test_a_copied_folder_does_not_touch_the_original_stack(shop, monkeypatch, copy, name):
+    monkeypatch.chdir(shutil.copytree(".", copy))
+    Path("compose.yaml").write_text(name + FILE)
+    shop.proposed.clear()
+    lines = ["down -y", "stop", "restart web", "scale web=0", "rollback", "service rm web"]
+    assert ({6}, []) == (set(map(shop, lines)), shop.proposed)
+    assert (shop("down -p shop"), shop.specs()) == (0, {})
+
+
+def test_down_asks_about_a_stack_from_another_computer(shop, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    lines = ["stack rm", "down --project-name=", "down", "down -y", "down"]
+    assert [2, 2, 3, 0, 0] == list(map(shop, lines))
+
+
+def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkeypatch):
+    for stack, volumes in {
+        "shop": "{data: {}, shared: {}, given: {external: true, name: shop_given}}",
+        "shop_x": "{data: {}, shared: {external: true, name: shop_shared}, given: {}}",
+    }.items():
+        db = "{image: db, volumes: ['data:/a', 'shared:/b', 'given:/c']}"
+        Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {volumes}")
+        assert shop(f"deploy -d -p {stack}") == 0
+    names, removed = ["shop_data", "shop_shared", "shop_given", "shop_x_data"], []
+
+    async def survey(*_):
+        return Survey({"idn1": [Item(kind=ItemKind.VOLUME, id=one, is_own=True) for one in names]})
+
+    async def remove(client, view, node, item):
+        removed.append(item.id)
+
+    monkeypatch.setattr("meshswarm.cli.project.down.survey", survey)
+    monkeypatch.setattr("meshswarm.cli.project.down.remove", remove)
+    assert (shop("down -v"), removed, list(shop.specs())) == (3, [], ["db"])
+    assert (shop("down -v -y"), removed) == (0, ["shop_data"])
+
+
+def test_options_after_compose_choose_the_project(shop, capsys):
+    assert shop("compose -f compose.yaml -p test up -d db") == 0
+    assert "COMPOSE_PROJECT_NAME" not in os.environ
+    for line, count in ("compose -p test ps", 1), ("ps", 6), ("ps agent", 2), ("why", 4):
+        capsys.readouterr()
+        assert (shop(f"{line} -o json"), len(json.loads(capsys.readouterr().out))) == (0, count)
