@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from graphlib import TopologicalSorter
 
-from meshswarm.actions.events import Result, Tell, ignore
-from meshswarm.actions.services.change import change
+from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore
+from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client
@@ -13,7 +13,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.lookups.stopped import started, stopped
+from meshswarm.store.lookups.stopped import is_stopped, started, stopped
 from meshswarm.store.view import Table, View
 
 
@@ -46,21 +46,47 @@ async def stop(
 
     ordered = _dependencies_first(await client.read(Table.SERVICES), names)
     makes = (partial(make, name) for name in reversed(ordered))
-    return await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+    return await _change(client, makes, "stopped", wait_s, tell)
 
 
 async def start(
     client: Client, names: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> Result:
-    """Undo `stop`. Services that others of them depend on start first."""
+    """Undo `stop`, first for the stopped services of their stack that these depend on."""
 
     def make(name: str, view: View) -> Command:
         service = _lasting(view, name)
         return PutService(spec=started(service.spec), version=service.version)
 
-    ordered = _dependencies_first(await client.read(Table.SERVICES), names)
+    view = await client.read(Table.SERVICES)
+    specs = [view.find_service(name).spec for name in names]
+    for spec in specs:  # the list grows
+        for needed in filter(None, (view.service_named(one.service) for one in spec.depends_on)):
+            if (
+                is_stopped(needed.spec)
+                and needed.spec.stack == spec.stack
+                and needed.spec not in specs
+            ):
+                specs.append(needed.spec)
+    ordered = _dependencies_first(view, (spec.name for spec in specs))
     makes = (partial(make, name) for name in ordered)
-    return await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+    return await _change(client, makes, "started", wait_s, tell)
+
+
+async def _change(
+    client: Client, makes: Iterable[Make], word: str, wait_s: float | None, tell: Tell
+) -> Result:
+    """Change the services, and call the effect `word` where the cluster says "scaled"."""
+    record = Recorder(tell)
+
+    def reword(event: Event) -> None:
+        if isinstance(event, Accepted):
+            effects = ((name, word if one == "scaled" else one) for name, one in event.effects)
+            event = Accepted(tuple(effects))
+        record(event)
+
+    await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=reword)
+    return record.result
 
 
 def _dependencies_first(view: View, names: Iterable[str]) -> list[str]:

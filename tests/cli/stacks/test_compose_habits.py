@@ -141,3 +141,20 @@ def test_options_after_compose_choose_the_project(shop, capsys):
     for line, count in ("compose -p test ps", 1), ("ps", 6), ("ps agent", 2), ("why", 4):
         capsys.readouterr()
         assert (shop(f"{line} -o json"), len(json.loads(capsys.readouterr().out))) == (0, count)
+
+
+def test_start_begins_with_the_stopped_dependencies(shop, capsys):
+    assert shop("stop") == 0
+    capsys.readouterr()
+    assert shop("start web") == 0
+    assert capsys.readouterr().out.split()[2:] == ["shop_db", "started", "shop_web", "started"]
+
+
+def test_port_prints_the_addresses_of_one_port(shop, capsys):
+    ports = "[{target: 80, published: 8080, mode: host}, {target: 81, published: 8081, mode: host}]"
+    Path("compose.yaml").write_text(f"services: {{db: {{image: db, ports: {ports}}}}}")
+    assert [0, 5, 6] == list(map(shop, ["deploy -d -p a", "port a_db 82", "port a_db 80"]))
+    published = ("10.0.0.1:8080->80/tcp", "10.0.0.1:8081->81/tcp")
+    shop.view = with_task(shop.view, "a_db", 1, "n1", TaskState.RUNNING, published=published)
+    capsys.readouterr()
+    assert (shop("port -p a db 80"), capsys.readouterr().out) == (0, "10.0.0.1:8080\n")
