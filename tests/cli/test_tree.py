@@ -279,6 +279,11 @@ def test_the_words_of_other_tools_lead_to_commands_that_there_are(typed: str, me
     words = [word for word in meant.split() if word.islower() and not word.startswith("-")]
     words = [word for word in words if "=" not in word]
     assert " ".join(words) in paths | groups
+    command: Any = get_command(app)
+    for word in words[1:]:
+        command = command.commands[word]
+    options = {"--help", *(name for one in command.params for name in one.opts)}
+    assert set(re.findall(r" (-[a-z-]+)", meant)) <= options
 
 
 def test_an_option_without_its_value_leads_to_the_help_of_its_command(
