@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import wraps
 from pathlib import Path
 from types import AsyncGeneratorType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from weakref import WeakSet
 
 from meshswarm.answers import (
@@ -29,6 +29,7 @@ from meshswarm.answers import (
     TaskLines,
 )
 from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
+from meshswarm.calls.known_tables import KnownTables
 from meshswarm.calls.manager_calls import ManagerCalls
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.calls.status_request import ask_each, status_of
@@ -47,13 +48,14 @@ from meshswarm.model.file import FileKind
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.pacing import wall_clock
-from meshswarm.store.commands import Command, Group, PutConfig, PutSecret, encode_command, group_of
 from meshswarm.store.feed import Copy, Delta, looked_up
 from meshswarm.store.log_entry import Request, proposal_of
 from meshswarm.store.outcome import Outcome, outcome_of
-from meshswarm.store.versions import KnownTables
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import decode_view
+
+if TYPE_CHECKING:  # a client that only reads starts faster without the classes of all commands
+    from meshswarm.store.commands import Command, PutConfig, PutSecret
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -151,7 +153,7 @@ class Client(ManagerCalls):
         self.streams: WeakSet[AsyncGenerator[Any, None]] = WeakSet()
         """The open streams of `watch` and similar calls, for `end_streams`."""
         limits = {"most_items": MAX_TOGETHER, "most_bytes": MAX_TOGETHER_BYTES}
-        self._proposals = Batching[bytes | PutConfig, Outcome](
+        self._proposals = Batching["bytes | PutConfig", Outcome](
             self._propose_all, start, name="proposals", size_of=_size_of, **limits
         )
         self._lookups = Batching[Key, object | None](
@@ -164,12 +166,14 @@ class Client(ManagerCalls):
             if isinstance(generator, AsyncGeneratorType) and not generator.ag_running:
                 await generator.aclose()
 
-    async def propose(self, command: Command) -> Outcome:
+    async def propose(self, command: "Command") -> Outcome:
         """Carry out the command exactly once, and return its effects.
 
         Raises the error with which the cluster refuses the command, `Unavailable` if nothing was
         done, and `OutcomeUnknown` if the command may still be carried out.
         """
+        from meshswarm.store.commands import Group, PutConfig, encode_command
+
         if isinstance(command, Group):  # which cannot be in another one
             outcome = await self._propose_one(encode_command(command))
         else:
@@ -245,12 +249,14 @@ class Client(ManagerCalls):
             async for chunk in chunks:
                 yield codec.decode(whole_of(chunk), list[FileRow], lenient=True)
 
-    async def sealed(self, name: str, content: bytes, **fields: Any) -> PutSecret:
+    async def sealed(self, name: str, content: bytes, **fields: Any) -> "PutSecret":
         """Return the command that stores this secret, with its content encrypted by a manager.
 
         `fields` are further attributes of the command. Raises `Invalid` if the content is too
         large.
         """
+        from meshswarm.store.commands import PutSecret
+
         reply = await self.call(
             Lane.DATA, "seal", {"name": name}, payloads=(content,), repeatable=True
         )
@@ -366,8 +372,10 @@ class Client(ManagerCalls):
 
     # --- several commands in one request ----------------------------------------------------------
 
-    async def _propose_all(self, asked: list[bytes | PutConfig]) -> Sequence[Outcome]:
+    async def _propose_all(self, asked: list["bytes | PutConfig"]) -> Sequence[Outcome]:
         """Send all these commands in one request, and return their outcomes."""
+        from meshswarm.store.commands import encode_command, group_of
+
         first = asked[0]
         if len(asked) > 1:
             encoded = group_of(asked)
@@ -425,7 +433,7 @@ class Client(ManagerCalls):
         return looked_up(codec.decode(rows, Delta), keys)
 
 
-def _size_of(waiting: bytes | PutConfig) -> int:
+def _size_of(waiting: "bytes | PutConfig") -> int:
     return len(waiting if isinstance(waiting, bytes) else waiting.data)
 
 

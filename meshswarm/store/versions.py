@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 from attrs import Factory, evolve, frozen
 
-from meshswarm.errors import Invalid, Unavailable
+from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.commands import (
@@ -33,7 +33,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.news import release_0_2, release_0_3, release_0_4
 from meshswarm.store.news.news import News
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import View
 
 Version = tuple[int, int]
 """Major and minor number of a release. Only these can change the content of the log."""
@@ -89,28 +89,6 @@ def news_since(release: Version) -> News:
 
 NEWS = news_since((0, 1))
 """The additions since the first release."""
-
-
-class KnownTables:
-    """The tables that a client may request, while some managers may run an earlier release."""
-
-    def __init__(self) -> None:
-        self._releases = [(0, 1), *sorted(one for one, news in RELEASES.items() if news.tables)]
-
-    def asked(self, tables: Iterable[Table]) -> dict[str, object]:
-        """Return the request for these tables, limited to tables that the managers know. Without
-        `tables`, request all."""
-        wanted = tuple(tables) or tuple(Table)
-        unknown = news_since(self._releases[-1]).tables
-        left = [one.value for one in wanted if one not in unknown]
-        return {"tables": left, "knows_fetched": True}
-
-    def forgo_new(self, error: Invalid) -> None:
-        """Request only the tables of the release before. Raises `error` again if new tables were
-        not its cause."""
-        if len(self._releases) == 1:
-            raise error
-        self._releases.pop()
 
 
 @frozen(kw_only=True)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from meshswarm.calls.known_tables import KnownTables
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Reason, TaskState, TaskStatus
@@ -22,7 +23,6 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.versions import (
     Behind,
-    KnownTables,
     News,
     behind,
     known_to,

@@ -7,8 +7,6 @@ from pathlib import Path
 
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.model.node import NodeRole
-from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.start import start_of
 from meshswarm.settings import ManagerRow, Settings, load_settings
 
 
@@ -33,6 +31,9 @@ def managers_of(settings: Settings) -> tuple[ManagerRow, ...]:
 
     :raises MeshswarmError: if the node is a worker, or was removed.
     """
+    from meshswarm.node.roster_file import RosterFile
+    from meshswarm.node.start import start_of
+
     try:
         stored = RosterFile(settings.node.data_dir).load()
     except PermissionError:  # reading the key fails too, and says what helps

@@ -10,9 +10,9 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options
 from meshswarm.cli.terminal.output import is_terminal, show_json_line
 from meshswarm.cli.terminal.plain_streams import unfiltered
-from meshswarm.cli.terminal.rows import instant
 from meshswarm.client import Client
 from meshswarm.ids import TaskId
+from meshswarm.reports.wording import instant
 
 COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
 """The terminal's codes of the colours that tasks get in turn."""

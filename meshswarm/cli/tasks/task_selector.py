@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from meshswarm.cli.terminal.rows import node_name
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task, TaskState
+from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View
 
 

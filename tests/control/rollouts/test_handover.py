@@ -3,6 +3,7 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.calls.known_tables import KnownTables
 from meshswarm.cluster.clients.earlier_clients import earlier_delta, earlier_view, is_earlier_client
 from meshswarm.control.services.replica_counts import replicas_of
 from meshswarm.model.dependency import Dependency
@@ -16,7 +17,6 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.endpoints import chosen, endpoint_of
 from meshswarm.store.commands import PauseRollout, PutService, ResumeRollout, SetDesired, UpdateNode
 from meshswarm.store.feed import delta_of
-from meshswarm.store.versions import KnownTables
 from meshswarm.store.view import Table
 from tests.support.builders import node, task_spec
 from tests.support.model_world import ModelWorld

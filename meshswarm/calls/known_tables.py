@@ -1,0 +1,30 @@
+"""Find out which tables the managers know."""
+
+from collections.abc import Iterable
+
+from meshswarm.errors import Invalid
+from meshswarm.store.tables import Table
+
+
+class KnownTables:
+    """The tables that a client may request, while some managers may run an earlier release."""
+
+    def __init__(self) -> None:
+        self._unknown: set[Table] = set()
+
+    def asked(self, tables: Iterable[Table]) -> dict[str, object]:
+        """Return the request for these tables, limited to tables that the managers know. Without
+        `tables`, request all."""
+        wanted = tuple(tables) or tuple(Table)
+        left = [one.value for one in wanted if one not in self._unknown]
+        return {"tables": left, "knows_fetched": True}
+
+    def forgo_new(self, error: Invalid) -> None:
+        """Request only the tables of the release before. Raises `error` again if new tables were
+        not its cause."""
+        from meshswarm.store.versions import RELEASES  # slow, because it loads all commands
+
+        left = [release for release, news in RELEASES.items() if news.tables - self._unknown]
+        if not left:
+            raise error
+        self._unknown |= RELEASES[max(left)].tables
