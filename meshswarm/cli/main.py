@@ -22,6 +22,7 @@ from typer.main import get_command
 from meshswarm import __version__
 from meshswarm.cli.contexts import connection
 from meshswarm.cli.contexts.files import file_named
+from meshswarm.cli.generated_code import cached_methods
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
 from meshswarm.cli.terminal.options import Format, Options, When
@@ -167,7 +168,7 @@ def main(arguments: Sequence[str] | None = None, connect: Connect = connection.c
     accept_any_text()
     gc.set_threshold(*_GC_THRESHOLD)
     try:
-        with plain_streams():
+        with plain_streams(), cached_methods():
             result = app(
                 arguments,
                 prog_name="meshswarm",
