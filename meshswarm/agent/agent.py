@@ -41,7 +41,7 @@ from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
@@ -167,6 +167,8 @@ class Agent:
     def _serve(self) -> None:
         serve_logs(self.endpoint, self.runtime_of)
         serve_stats(self.endpoint, self.runtimes.values(), self.data_dir)
+        for runtime in self.runtimes.values():
+            runtime.board.spec_of = self._spec_of
         self._pipes = PipeServer(self.endpoint, self.runtime_of)
         # Only the real Docker runtime has this part, and importing its class would load the SDK.
         if registries := getattr(self.runtimes.get(RuntimeKind.DOCKER), "registries", None):
@@ -281,6 +283,10 @@ class Agent:
         for described in self.describers:
             facts = await described(facts)
         return evolve(facts, forbidden=self.settings.forbid)
+
+    def _spec_of(self, task_id: TaskId) -> TaskSpec | None:
+        record = self.supervisor.records.get(task_id)
+        return record.assignment.spec if record and record.assignment else None
 
     def runtime_of(self, task_id: TaskId) -> Runtime | None:
         """Return the runtime that has the task; None if no runtime has it."""

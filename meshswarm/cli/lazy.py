@@ -18,6 +18,8 @@ import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command, get_param_completion
 
+from meshswarm.cli.contexts.late_option import add_context_option
+from meshswarm.cli.help_groups import write_groups
 from meshswarm.cli.terminal import complete
 
 if TYPE_CHECKING:
@@ -74,11 +76,19 @@ def lazy_group(places: Mapping[str, str]) -> type[TyperGroup]:
 
         def get_command(self, ctx: Any, cmd_name: str) -> Any:
             if ctx.resilient_parsing:  # the shell asks for completions
-                return outlined().get_command(ctx, cmd_name)
-            return super().get_command(ctx, cmd_name)
+                command = outlined().get_command(ctx, cmd_name)
+            else:
+                command = super().get_command(ctx, cmd_name)
+            if command is not None:
+                add_context_option(command)
+            return command
+
+        def format_options(self, ctx: Any, formatter: Any) -> None:
+            write_groups(outlined().commands, formatter)
+            super().format_options(ctx, formatter)
 
         def format_commands(self, ctx: Any, formatter: Any) -> None:
-            outlined().format_commands(ctx, formatter)
+            """Write nothing, since the commands stand before the options."""
 
     return LazyGroup
 
@@ -91,7 +101,7 @@ def _load(name: str, place: str) -> "Command":
         app.add_typer(found, name=name)
         group = cast("TyperGroup", get_command(app))
         return cast("Command", group.commands[name])
-    app.command(name=name)(found)
+    app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
     return cast("Command", get_command(app))
 
 

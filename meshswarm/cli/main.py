@@ -25,7 +25,7 @@ from meshswarm.cli.contexts.files import file_named
 from meshswarm.cli.generated_code import cached_methods
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
-from meshswarm.cli.terminal.options import Format, Options, When
+from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
 from meshswarm.cli.terminal.plain_streams import plain_streams
 from meshswarm.errors import MeshswarmError
 
@@ -60,6 +60,8 @@ COMMANDS = {
     "top": "meshswarm.cli.tasks.top:top",
     "dashboard": "meshswarm.cli.dashboard.commands:dashboard",
     "exec": "meshswarm.cli.tasks.execute:exec_",
+    "run": "meshswarm.cli.tasks.execute:run",
+    "port-forward": "meshswarm.cli.tasks.port_forward:port_forward",
     "cp": "meshswarm.cli.tasks.copy:cp",
     "doctor": "meshswarm.cli.doctor.command:doctor",
     "install": "meshswarm.cli.hosts.this_host:install",
@@ -102,7 +104,7 @@ app = typer.Typer(
 
 def _print_version(is_asked: bool) -> None:
     if is_asked:
-        print(__version__)
+        version()
         raise typer.Exit
 
 
@@ -148,13 +150,20 @@ def root(
     ctx.obj = evolve(options, context=file, format=output, color=color)
 
 
-@app.command()
 def version() -> None:
+    """Print the version as plain text."""
+    print(__version__)
+
+
+@app.command("version")
+def version_command(ctx: typer.Context, output: Output = None) -> None:
     """Print the version.
 
     Example: `meshswarm version`
     """
-    print(__version__)
+    from meshswarm.cli.terminal.output import show_result
+
+    show_result(options_of(ctx, output), {"version": __version__}, __version__)
 
 
 def main(arguments: Sequence[str] | None = None, connect: Connect = connection.connect) -> int:

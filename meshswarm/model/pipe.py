@@ -1,4 +1,4 @@
-"""Define pipes to a task: for a command beside the task, or for an archive of its files."""
+"""Define pipes to a task: for a command, for an archive of its files, or to one of its ports."""
 
 from enum import Enum
 
@@ -10,6 +10,7 @@ PIECE_BYTES = 64 * 1024
 
 MAX_ARGUMENTS = 1_000
 MAX_PATH = 4_096
+MAX_PORT = 65_535
 MAX_SIDE = 10_000
 
 
@@ -24,6 +25,10 @@ class PipeKind(Enum):
     """A tar archive with the file or directory at `path` as its only root."""
     WRITE = "write"
     """A tar archive that is written to the pipe and unpacked in the directory `path`."""
+    ONE_OFF = "one_off"
+    """A command in a new container like the task's, which is removed when the pipe closes."""
+    CONNECT = "connect"
+    """A TCP connection to the task's `port`."""
 
 
 @frozen(kw_only=True)
@@ -47,12 +52,27 @@ class PipeRequest:
     input."""
     window: WindowSize | None = None
     """The size of the command's terminal; None if the command gets no terminal."""
+    user: str = field(default="", validator=max_len(MAX_PATH))
+    """The command's `USER[:GROUP]`; empty for that of the task."""
+    working_dir: str = field(default="", validator=max_len(MAX_PATH))
+    variables: tuple[str, ...] = field(default=(), validator=max_len(MAX_ARGUMENTS))
+    """Additions to the task's environment, each as `NAME=VALUE`."""
+    entrypoint: tuple[str, ...] | None = None
+    """The entrypoint of a one-off container; None for that of the task."""
+    port: int = field(default=0, validator=and_(ge(0), le(MAX_PORT)))
 
     def __attrs_post_init__(self) -> None:
-        """Check that a command has arguments, and that an archive has a path."""
-        if not (self.argv if self.kind is PipeKind.RUN else self.path):
-            what = "command" if self.kind is PipeKind.RUN else "path"
+        """Check that a command has arguments, a connection a port, and an archive a path."""
+        needs = {PipeKind.RUN: ("command", self.argv), PipeKind.CONNECT: ("port", self.port)}
+        what, given = needs.get(self.kind, ("path", self.path))
+        if not given and self.kind is not PipeKind.ONE_OFF:
             raise ValueError(f"a pipe to {self.kind.value} needs a {what}")
+
+    @property
+    def release(self) -> tuple[int, int]:
+        """Return the first release whose agents carry out all of this request."""
+        is_changed = self.user or self.working_dir or self.variables
+        return (0, 4) if is_changed or self.kind in (PipeKind.ONE_OFF, PipeKind.CONNECT) else (0, 0)
 
 
 PipeWish = PipeRequest

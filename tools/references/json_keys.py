@@ -27,6 +27,7 @@ from meshswarm.cli.services import why
 from meshswarm.cli.simulate import output as simulate_output
 from meshswarm.cli.stacks.revisions import revision_row
 from meshswarm.cli.tasks import task_list, top_rows
+from meshswarm.cli.tasks.port_forward import forward_row
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.volume_transfers import commands as volume_move
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
@@ -54,6 +55,7 @@ from tools.references import (
     network_keys,
     pool_keys,
     registry_keys,
+    single_keys,
     stack_keys,
     transfer_keys,
     volume_backup_keys,
@@ -335,6 +337,15 @@ SECTIONS = (
     Section("Differences", "`stack diff`", fields_of(Difference), stack_keys.DIFFERENCE),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
+    Section(
+        "Single results", "the command that each key names", single_keys.RESULT, single_keys.RESULT
+    ),
+    Section(
+        "Forwarded ports",
+        "`port-forward`, one object a line",
+        keys_of(forward_row),
+        single_keys.FORWARD,
+    ),
     Section("Images", "`image ls`", keys_of(image_row), image_keys.IMAGE),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(

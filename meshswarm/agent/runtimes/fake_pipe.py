@@ -24,7 +24,7 @@ class FakePipe:
                 self._give(files.get(request.path, b""), b"")
             case PipeKind.WRITE:
                 files[request.path] = b""
-            case PipeKind.RUN if not request.has_input:
+            case PipeKind.RUN | PipeKind.ONE_OFF if not request.has_input:
                 self._give(b"")
 
     async def read(self) -> Piece | None:
@@ -42,7 +42,7 @@ class FakePipe:
         """Store the data, or return it to the reader."""
         if self.request.kind is PipeKind.WRITE:
             self._files[self.request.path] += data
-        if self.request.kind is PipeKind.RUN or not data:
+        if not self.request.path or not data:
             self._give(data)
 
     async def resize(self, window: WindowSize) -> None:

@@ -16,7 +16,7 @@ from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.pipe import PipeRequest, WindowSize
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 
@@ -128,6 +128,8 @@ class Board:
         self.places: Callable[[], Mapping[Place, Collection[TaskId]] | None] = dict
         """Returns the slots whose data must stay on this node, each with its tasks that should run;
         None while that is not known."""
+        self.spec_of: Callable[[TaskId], TaskSpec | None] = lambda _: None
+        """Returns the spec of a task; None if the task is not assigned to this node."""
         self.silence = ""
         """Why the runtime does not answer, in words; empty while it does."""
         self._held: dict[TaskId, Held] = {}

@@ -1,4 +1,4 @@
-"""Serve pipes to this node's tasks to the managers, for `exec` and `cp`.
+"""Serve pipes to this node's tasks to the managers, for `exec`, `run`, `cp` and `port-forward`.
 
 A pipe is a stream for the output, and calls that bring the input. When a manager stops reading or
 loses its connection, its pipes end, and the commands that they ran are killed.

@@ -15,7 +15,7 @@ from meshswarm.cli.terminal.complete import complete_client, complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.wording import age
@@ -23,7 +23,7 @@ from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.settings import ClientRow, ClusterSection, ManagerRow
+from meshswarm.settings import ClientRow, ManagerRow
 from meshswarm.store.commands import Group
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table, View
@@ -71,6 +71,7 @@ def add(
             show_default="make a key",
         ),
     ] = None,
+    output: Output = None,
 ) -> None:
     """Add a client, and print the command that gives it access.
 
@@ -79,7 +80,7 @@ def add(
 
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
-    options = options_of(ctx, None)
+    options = options_of(ctx, output)
     if stacks and ctx.get_parameter_source("role").name == "DEFAULT":  # type: ignore[union-attr]
         role = AccessRole.DEPLOY
     _check(name, key)
@@ -88,12 +89,15 @@ def add(
     public_key = pair.public if pair is not None else (key or "").encode()
     managers = ask(options, lambda client: _add(client, name, public_key, role, stacks or []))
     if pair is None:
-        _print_file(cluster, name, managers)
+        say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
+        text = context_text(cluster, name, "client.key", managers)
+        show_result(options, {"context": text, "command": None}, text.removesuffix("\n"))
         return
 
     whole = PortableContext(cluster=cluster, client=name, keys=pair, managers=tuple(managers))
     say(f"Run this where {name} uses the cluster. The line is a secret, and is not shown again:")
-    print(f"meshswarm context add {line_of(whole)}")
+    command = f"meshswarm context add {line_of(whole)}"
+    show_result(options, {"context": line_of(whole), "command": command}, command)
 
 
 def _check(name: str, key: str | None) -> None:
@@ -136,18 +140,14 @@ async def _add(
     return managers
 
 
-def _print_file(cluster: ClusterSection, name: str, managers: list[ManagerRow]) -> None:
-    """Print the context of a client that has its own key."""
-    say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
-    print(context_text(cluster, name, "client.key", managers), end="")
-
-
 @app.command("key")
 def key_(
     file: Annotated[
         Path,
         typer.Argument(metavar="FILE", help="The new key file.", show_default="client.key"),
     ] = Path("client.key"),
+    output: Output = None,
+    ctx: typer.Context = None,  # type: ignore[assignment]  # programs call this without one
 ) -> None:
     """Make a key for yourself, and print its public half.
 
@@ -160,7 +160,11 @@ def key_(
     pair = keys.generate()
     keys.save(pair, file)
     say("An admin of the cluster lets you in with: meshswarm client add NAME --key 'PUBLIC_KEY'")
-    print(pair.public.decode())
+    public = pair.public.decode()
+    if hasattr(ctx, "obj"):
+        show_result(options_of(ctx, output), {"public_key": public}, public)
+    else:
+        print(public)
 
 
 @app.command("ls")

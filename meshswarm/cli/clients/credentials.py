@@ -11,7 +11,7 @@ from meshswarm.cli.terminal.complete import complete_client
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.compose.attributes import parse_text
@@ -46,7 +46,9 @@ Expires = Annotated[
 ]
 
 
-def token(ctx: typer.Context, name: Name, expires: Expires = "never") -> None:
+def token(
+    ctx: typer.Context, name: Name, expires: Expires = "never", output: Output = None
+) -> None:
     """Print a token that logs a program in over HTTP.
 
     The token is a secret, which is kept nowhere else. It has the client's role on every manager.
@@ -62,7 +64,7 @@ def token(ctx: typer.Context, name: Name, expires: Expires = "never") -> None:
 
     secret = ask(options_of(ctx, None), made)
     say(f"The token is not shown again. To end it: meshswarm client logout {name} {id_of(secret)}")
-    print(secret)
+    show_result(options_of(ctx, output), {"id": id_of(secret), "token": secret}, secret)
 
 
 def certificate(
@@ -76,6 +78,7 @@ def certificate(
     force: Annotated[
         bool, typer.Option("--force", help="Replace files that are in the folder already.")
     ] = False,
+    output: Output = None,
 ) -> None:
     """Write the files with which Docker's tools log in.
 
@@ -103,6 +106,7 @@ def certificate(
         with whole_file.written(folder / file) as target:
             target.write(content)
     say(f"Wrote {', '.join(files)}. To end them: meshswarm client logout {name} {made_id}")
+    show_result(options_of(ctx, output), {"id": made_id})
 
 
 def credentials(

@@ -36,7 +36,7 @@ from meshswarm.store.view import Table
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="Create, upgrade and back up the cluster; show its managers.",
+    help="Create or init a cluster, upgrade it, and show its managers.",
 )
 app.command("create")(hosts.create)
 app.command("upgrade")(hosts.upgrade)

@@ -9,7 +9,7 @@ from meshswarm.cli.contexts.known_managers import manager_peers
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
@@ -48,6 +48,7 @@ def create(
             help="How long the token is valid, such as 1h or 30d; `never` for no end.",
         ),
     ] = "1d",
+    output: Output = None,
 ) -> None:
     """Print a command with which another host joins the cluster.
 
@@ -69,7 +70,8 @@ def create(
 
     token = ask(options_of(ctx, None), made)
     say(f"Run this on the new {role.value}'s host:")
-    print(f"meshswarm node join {token.line()}")
+    command = f"meshswarm node join {token.line()}"
+    show_result(options_of(ctx, output), {"token": token.line(), "command": command}, command)
 
 
 @app.command("ls")

@@ -10,7 +10,8 @@ import typer
 from meshswarm.answers import LOCKED, Answer, ManagerStatus
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import options_of
+from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.output import show_result
 from meshswarm.cli.terminal.pasted_argument import payload_of
 from meshswarm.errors import MeshswarmError, OutcomeUnknown
 from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
@@ -33,6 +34,7 @@ def lock(
     rotate: Annotated[
         bool, typer.Option("--rotate", help="Replace the key of a locked cluster by a new one.")
     ] = False,
+    output: Output = None,
 ) -> None:
     """Let restarted managers wait for a key, and print it.
 
@@ -44,6 +46,7 @@ def lock(
     from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES
 
     unlock_key = os.urandom(UNLOCK_KEY_BYTES)
+    text = encode(UNLOCK_KEY, unlock_key)
 
     async def work(client: "Client") -> None:
         body = {"rotate": rotate}
@@ -51,9 +54,9 @@ def lock(
             reply = await client.call(Lane.CONTROL, "lock", body, payloads=(unlock_key,))
         except OutcomeUnknown:
             say("keep this key: it is not known whether the cluster is locked with it")
-            print(encode(UNLOCK_KEY, unlock_key), flush=True)
+            show_result(options_of(ctx, output), {"unlock_key": text}, text)
             raise
-        print(encode(UNLOCK_KEY, unlock_key), flush=True)
+        show_result(options_of(ctx, output), {"unlock_key": text}, text)
         say("Keep this key in a safe place. After a restart, each manager waits for it:")
         say("  meshswarm cluster unlock")
         late = await _followed(client, lambda status: status.unlock_key == reply.body)

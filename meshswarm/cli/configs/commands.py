@@ -15,7 +15,8 @@ from meshswarm.cli.terminal.pair_arguments import split_pair
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="Store configuration files for services; set up a cluster.\n\n"
+    help="Store configuration files for services.\n\n"
+    "`init`, `add-node` and `example` write the settings of nodes, for a setup by hand. "
     "To print a resolved Compose file, use `meshswarm compose config`.",
 )
 config_and_secret.add_to(app, "config")

@@ -13,7 +13,7 @@ from meshswarm.cli.images.rows import images, overruled, removal
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-from meshswarm.cli.terminal.output import Listing
+from meshswarm.cli.terminal.output import Listing, show_result
 from meshswarm.client import Client
 from meshswarm.features.images.holders import find_holders
 from meshswarm.pacing.wall_clock import now_ms
@@ -52,6 +52,7 @@ def push(
     detach: Annotated[
         bool, typer.Option("--detach", "-d", help="Return once two nodes have the image.")
     ] = False,
+    output: Output = None,
 ) -> None:
     """Send images from your engine to the nodes, and print their digests.
 
@@ -65,6 +66,7 @@ def push(
 
     if source is None:
         use_docker_context()
+    options, rows = options_of(ctx, output), []
 
     async def work(client: Client) -> None:
         view = await client.read(Table.NODES, Table.MEMBERS, Table.IMAGES)
@@ -84,9 +86,12 @@ def push(
                         f"built for {', '.join(stacks)}; `--stack` pushes for one stack"
                     )
                 )
-            print(pushed.digest, flush=True)
+            rows.append({"name": name, "digest": pushed.digest})
+            if not options.wants_document:
+                print(pushed.digest, flush=True)
 
-    ask(options_of(ctx), work)
+    ask(options, work)
+    show_result(options, rows)
 
 
 @app.command("ls")
@@ -135,6 +140,7 @@ def rm(
             "deploy, which asks the registry again.",
         ),
     ] = False,
+    output: Output = None,
 ) -> None:
     """Remove images from the cluster. Nodes free their space within minutes.
 
@@ -142,12 +148,16 @@ def rm(
 
     Example: `meshswarm image rm app:1`
     """
+    options, rows = options_of(ctx, output), []
 
     async def work(client: Client) -> None:
         view = await client.read(Table.IMAGES, Table.MEMBERS)
         scope = scope_of(client, view, stack or "")
         for command in dict.fromkeys(removal(view, name, scope) for name in names):
             for name, effect in (await client.propose(evolve(command, force=force))).effects:
-                print(f"{name} {effect}")
+                rows.append({"name": name, "effect": str(effect)})
+                if not options.wants_document:
+                    print(f"{name} {effect}")
 
-    ask(options_of(ctx), work)
+    ask(options, work)
+    show_result(options, rows)

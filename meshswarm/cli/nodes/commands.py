@@ -41,7 +41,9 @@ from meshswarm.settings import load_settings
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.view import Table, View
 
-app = typer.Typer(no_args_is_help=True, help="Run a node; list, label, drain and pause the nodes.")
+app = typer.Typer(
+    no_args_is_help=True, help="Add, join, start, list, label, drain and remove nodes."
+)
 
 DRAIN_WAIT_S = Seconds(900)
 """The default time that `node drain` waits."""

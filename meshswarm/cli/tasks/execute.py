@@ -1,84 +1,240 @@
-"""`meshswarm exec`: run a command beside a task, as if it ran in this terminal."""
+"""`meshswarm exec` and `run`: run a command beside a task, as if it ran in this terminal."""
 
 import asyncio
+import os
+import shlex
 import sys
 from contextlib import ExitStack
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
+from meshswarm.actions.services import names
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.tasks.command_words import UNMARKED, CommandAtEnd, late_flags
 from meshswarm.cli.tasks.node_answer import pipe_to
 from meshswarm.cli.tasks.task_selector import label, running_task
 from meshswarm.cli.terminal import local_terminal as terminal
 from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Options, options_of
+from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client
+from meshswarm.errors import Conflict
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.store.view import Table
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import Task, TaskState
+from meshswarm.store.view import Table, View
+
+COMMAND_CLASS = CommandAtEnd
+
+TABLES = (*names.TABLES, Table.TASKS, Table.NODES)
+
+Target = Annotated[
+    str,
+    typer.Argument(
+        metavar="TASK|SERVICE[.SLOT]",
+        help="The id of a task, SERVICE.SLOT, or SERVICE for its first healthy task.",
+        autocompletion=complete_task,
+    ),
+]
+Interactive = Annotated[
+    bool, typer.Option("--interactive", "-i", help="Pass standard input to the command.")
+]
+Tty = Annotated[
+    bool, typer.Option("--tty", "-t", help="Give the command a terminal of the size of yours.")
+]
+NoTty = Annotated[
+    bool,
+    typer.Option(
+        "--no-tty", "--no-TTY", "-T", help="Pass standard input, and give the command no terminal."
+    ),
+]
+User = Annotated[
+    str, typer.Option("--user", "-u", metavar="USER[:GROUP]", help="Run the command as this user.")
+]
+Variables = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--env",
+        "-e",
+        metavar="NAME[=VALUE]",
+        help="Set a variable. NAME alone passes your own value. Repeat the option for more.",
+    ),
+]
+Workdir = Annotated[
+    str, typer.Option("--workdir", "-w", metavar="DIR", help="Run the command in this directory.")
+]
 
 
 def exec_(
     ctx: typer.Context,
-    target: Annotated[
-        str,
-        typer.Argument(
-            metavar="TASK|SERVICE[.SLOT]",
-            help="The id of a task, SERVICE.SLOT, or SERVICE for its first healthy task.",
-            autocompletion=complete_task,
-        ),
-    ],
+    target: Target,
     command: Annotated[
-        list[str],
-        typer.Argument(metavar="-- COMMAND...", help="The command to run. Write `--` before it."),
+        list[str], typer.Argument(metavar="COMMAND...", help="The command with its arguments.")
     ],
-    interactive: Annotated[
-        bool, typer.Option("--interactive", "-i", help="Pass standard input to the command.")
-    ] = False,
-    terminal: Annotated[
-        bool, typer.Option("--tty", "-t", help="Give the command a terminal of the size of yours.")
-    ] = False,
+    interactive: Interactive = False,
+    terminal: Tty = False,
+    no_terminal: NoTty = False,
+    user: User = "",
+    variables: Variables = None,
+    workdir: Workdir = "",
 ) -> None:
     """Run a command in a task's container, or beside its process.
+
+    With a short name such as `web`, the command gets your input and terminal, as in Compose. With a
+    full name or an id, ask for them with `-it`, and write `--` before a command whose only options
+    are `-i`, `-t` or `-h`.
 
     Beside a plain process, the command has the task's user, directory and environment. The exit
     code is that of the command, or 126 or 127 if the command could not be run. Ctrl-C ends the
     command; with `-t` Ctrl-C is passed on to the command. When the connection ends, the command is
     killed.
 
-    Example: `meshswarm exec shop_web.2 -it -- sh`
+    Example: `meshswarm exec -u root web ls -l`
     """
+    changes = _changes(user, variables, workdir)
+    given = "i" * interactive + "t" * terminal + "T" * no_terminal
+    _check_terminal(given)
 
-    options = options_of(ctx)
-    if terminal and interactive and not sys.stdin.isatty():
+    async def work(client: Client) -> int:
+        view = await client.read(*TABLES)
+        name, argv, flags = names.full_name(view, target), tuple(command), given
+        if name != target:
+            flags = flags or _usual_flags()
+        elif UNMARKED in ctx.meta and not (no_terminal or user or variables or workdir):
+            argv, late = late_flags(command)
+            if late:
+                say(
+                    f"-{late} is taken as an option of `exec`; `--` before the command passes it on"
+                )
+            if "h" in late:
+                print(ctx.get_help())
+                return 0
+            flags += late
+        request = _request(flags, kind=PipeKind.RUN, argv=argv, **changes)
+        task = running_task(view, name)
+        if view.service_named(name) is not None and len(view.tasks_of(task.service_id)) > 1:
+            say(f"in {label(view, task)}, task {task.id}")
+        return await _attach(client, view, task, request)
+
+    raise typer.Exit(ask(options_of(ctx), work))
+
+
+def run(
+    ctx: typer.Context,
+    target: Target,
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[COMMAND...]", help="The command with its arguments, instead of the service's."
+        ),
+    ] = None,
+    interactive: Interactive = False,
+    terminal: Tty = False,
+    no_terminal: NoTty = False,
+    user: User = "",
+    variables: Variables = None,
+    workdir: Workdir = "",
+    entrypoint: Annotated[
+        str | None, typer.Option(metavar="COMMAND", help="Replace the service's entrypoint.")
+    ] = None,
+    as_always: Annotated[
+        bool,
+        typer.Option(
+            "--rm",
+            "--no-deps",
+            help="Change nothing: the container is always removed, and no service is started.",
+        ),
+    ] = False,
+) -> None:
+    """Run a command once, in a new container of a service.
+
+    The container has the image, variables, networks, secrets and volumes of a deployed task, and
+    runs on that task's node. It gets no traffic. The command gets your input and terminal, and its
+    exit code is that of `run`. The container is removed when the command or your connection ends.
+
+    If the service can write to a volume or has `stop_after`, the task must be running. The command
+    then sees the task's processes, and ends with the task.
+
+    Example: `meshswarm run --rm web ./manage.py migrate`
+    """
+    flags = "i" * interactive + "t" * terminal + "T" * no_terminal or _usual_flags()
+    changes = _changes(user, variables, workdir)
+    try:
+        changes["entrypoint"] = None if entrypoint is None else tuple(shlex.split(entrypoint))
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="--entrypoint") from error
+    if changes["entrypoint"] == () and not command:
+        raise typer.BadParameter("an empty entrypoint needs a command", param_hint="--entrypoint")
+    request = _request(flags, kind=PipeKind.ONE_OFF, argv=tuple(command or ()), **changes)
+
+    async def work(client: Client) -> int:
+        view = await client.read(*TABLES, Table.REVISIONS)
+        return await _attach(client, view, _model(view, names.full_name(view, target)), request)
+
+    raise typer.Exit(ask(options_of(ctx), work))
+
+
+def _model(view: View, name: str) -> Task:
+    """Return the task whose container `run` copies: a running one, or else the newest one.
+
+    A task that has ended has lost its configs and secrets, so it only serves if it had none.
+    """
+    if name in view.job_ids:
+        raise Conflict(f"{name} is a job, not a service", hint=f"meshswarm job run {name}")
+    try:
+        return running_task(view, name)
+    except Conflict:
+        if (service := view.service_named(name)) is None:
+            raise
+        for task in sorted(view.tasks_of(service.id), key=lambda one: -one.created_at_ms):
+            if task.revision == service.revision and task.status.runtime_id:
+                spec = view.spec_of(task).task
+                has_files = task.status.state is TaskState.READY or not spec.files
+                if has_files and spec.runtime is RuntimeKind.DOCKER:
+                    return task
+        raise
+
+
+def _usual_flags() -> str:
+    """Return the flags that Compose assumes: input always, and a terminal if we have one."""
+    return "it" if sys.stdin.isatty() and sys.stdout.isatty() else "i"
+
+
+def _check_terminal(flags: str) -> None:
+    if "t" in flags and "T" in flags:
+        raise typer.BadParameter("it does not go with -T", param_hint="--tty")
+    if "t" in flags and "i" in flags and not sys.stdin.isatty():
         raise typer.BadParameter("standard input is not a terminal", param_hint="--tty")
-    code = ask(
-        options,
-        lambda client: _run(client, options, target, tuple(command), interactive, terminal),
-    )
-    raise typer.Exit(code)
 
 
-async def _run(
-    client: Client,
-    options: Options,
-    target: str,
-    argv: tuple[str, ...],
-    has_input: bool,
-    has_terminal: bool,
-) -> int:
-    view = await client.read(Table.SERVICES, Table.TASKS, Table.NODES)
-    task = running_task(view, target)
-    if view.service_named(target) is not None and len(view.tasks_of(task.service_id)) > 1:
-        say(f"in {label(view, task)}, task {task.id}")
-    request = PipeRequest(
-        kind=PipeKind.RUN,
-        argv=argv,
-        has_input=has_input,
-        window=terminal.window_size() if has_terminal else None,
-    )
+def _changes(user: str, variables: list[str] | None, workdir: str) -> dict[str, Any]:
+    """Return the fields of a request in which the command differs from the task."""
+    if workdir and not workdir.startswith("/"):
+        raise typer.BadParameter("the path must begin with /", param_hint="--workdir")
+    pairs = []
+    for text in variables or ():
+        name, has_value, _ = text.partition("=")
+        if not name:
+            raise typer.BadParameter("a variable needs a name", param_hint="--env")
+        if has_value or name in os.environ:
+            pairs.append(text if has_value else f"{name}={os.environ[name]}")
+    return {"user": user, "variables": tuple(pairs), "working_dir": workdir}
+
+
+def _request(flags: str, **fields: Any) -> PipeRequest:
+    """Return the request for a command. `flags` has the letters of `-i`, `-t` and `-T`."""
+    _check_terminal(flags)
+    window = terminal.window_size() if "t" in flags else None
+    try:
+        return PipeRequest(has_input="i" in flags or "T" in flags, window=window, **fields)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
+
+
+async def _attach(client: Client, view: View, task: Task, request: PipeRequest) -> int:
+    has_input, has_terminal = request.has_input, request.window is not None
     async with pipe_to(client, view, task, request) as pipe:
         with ExitStack() as stack:
             if has_terminal and has_input:

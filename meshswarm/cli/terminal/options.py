@@ -48,6 +48,11 @@ class Options:
     on_notice: Tell = say_notice
     """Takes the warnings and other notices of actions. The dashboard has them sent as values."""
 
+    @property
+    def wants_document(self) -> bool:
+        """Return whether the output is for programs: JSON or YAML."""
+        return self.format in (Format.JSON, Format.YAML)
+
 
 Output = Annotated[
     Format | None,

@@ -96,6 +96,15 @@ def show_document(options: Options, document: object) -> None:
     write_yaml(document, unfiltered(sys.stdout), is_unicode=is_unicode(sys.stdout))
 
 
+def show_result(options: Options, document: object, text: str = "") -> None:
+    """Print the document if JSON or YAML is chosen, or else the text unless it is empty."""
+    if options.wants_document:
+        show_document(options, document)
+    elif text:
+        print(text)
+    sys.stdout.flush()
+
+
 def show_json_line(document: Row) -> None:
     """Print one object of an endless listing."""
     print(_json(document), flush=True)

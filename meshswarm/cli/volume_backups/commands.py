@@ -1,5 +1,6 @@
 """Define the commands. They import the modules that do the work only when they run."""
 
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Annotated
 
@@ -8,13 +9,14 @@ import typer
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.options import Output, Stale, options_of
-from meshswarm.cli.terminal.output import show
+from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
+from meshswarm.cli.terminal.output import show, show_result
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.terminal.whole_file import check_target
 from meshswarm.cli.volume_backups.kept import listing, remove
 from meshswarm.cli.volume_backups.restoring import opened, restore_from
 from meshswarm.cli.volume_backups.saving import back_up, download
+from meshswarm.client import Client
 from meshswarm.model.volume_backup import VOLUME_NAME, BackupSpec
 from meshswarm.store.view import Table
 
@@ -65,6 +67,7 @@ def backup(
     ] = False,
     node: Node = None,
     force: ReplaceFile = False,
+    output: Output = None,
 ) -> None:
     """Save the data of a volume as a tar file with a checksum.
 
@@ -81,7 +84,7 @@ def backup(
     check_target(file, force=force)
     command = ("sh", "-c", before) if before else ()
     spec = BackupSpec(volume=volume, before=command, service=service, node=node)
-    ask(options_of(ctx, None), lambda client: back_up(client, spec, file, stop=stop))
+    _save(ctx, output, file, lambda client: back_up(client, spec, file, stop=stop))
 
 
 def restore(
@@ -136,13 +139,14 @@ def get(
     name: Annotated[str, typer.Argument(metavar="BACKUP", help="A name from `volume backups ls`.")],
     file: Target = Path("-"),
     force: ReplaceFile = False,
+    output: Output = None,
 ) -> None:
     """Download a kept backup, and check it.
 
     Example: `meshswarm volume backups get shop_data-20300131T030000Z-7 a.tar`
     """
     check_target(file, force=force)
-    ask(options_of(ctx, None), lambda client: download(client, name, file))
+    _save(ctx, output, file, lambda client: download(client, name, file))
 
 
 @kept_app.command("rm")
@@ -165,3 +169,15 @@ def rm(
 def _check_name(volume: str) -> None:
     if not VOLUME_NAME.fullmatch(volume):
         raise typer.BadParameter(f"{volume!r:.100} is not a volume's name", param_hint="VOLUME")
+
+
+def _save(
+    ctx: typer.Context, output: Format | None, file: Path, work: Callable[[Client], Awaitable[int]]
+) -> None:
+    """Write a backup, and describe it for programs unless the backup itself goes to stdout."""
+    options, is_piped = options_of(ctx, output), str(file) in ("-", "/dev/stdout")
+    if is_piped and output is not None:
+        raise typer.BadParameter("the backup itself goes to stdout; name a file", param_hint="-o")
+    total = ask(options, work)
+    if not is_piped:
+        show_result(options, {"file": str(file), "size_bytes": total})

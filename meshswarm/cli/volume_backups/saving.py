@@ -41,8 +41,8 @@ RENEW_S = 15.0
 DRAW_S = 0.2
 
 
-async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -> None:
-    """Make a backup, and write it to `path`."""
+async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -> int:
+    """Make a backup, write it to `path`, and return its size in bytes."""
     view = await client.read(*TABLES)
     source = source_of(view, spec, "--node")
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
@@ -51,15 +51,17 @@ async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -
             total, last = await _copy(pieces, file, "the received backup")
         file.write(last)
     say(f"saved {spec.volume} of {name_of(view, source.node_id)}: {size(total)}")
+    return total
 
 
-async def download(client: Client, name: str, path: Path) -> None:
-    """Write a kept backup to `path`."""
+async def download(client: Client, name: str, path: Path) -> int:
+    """Write a kept backup to `path`, and return its size in bytes."""
     node_id = (await keepers(client, [name]))[name]
     with written(path) as file:
         total, last = await _copy(streamed(client, node_id, READ, name), file, name)
         file.write(last)
     say(f"saved {name}: {size(total)}")
+    return total
 
 
 @contextmanager

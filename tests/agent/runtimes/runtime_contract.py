@@ -4,6 +4,7 @@ A subclass says how to make a runtime (twice on the same ground, to see it adopt
 """
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -240,6 +241,30 @@ class RealRuntimeContract(RuntimeContract):
                 async with runtime.pipe(T1, request) as pipe:
                     assert {"stdout": out, "stderr": err} == await read_of(pipe)
                     assert code == await pipe.end()
+
+    async def test_commands_and_one_offs_get_the_requested_changes(self, ground: Ground) -> None:
+        async with self.started(ground) as runtime:
+            for kind in (PipeKind.RUN, PipeKind.ONE_OFF):
+                request = PipeRequest(
+                    kind=kind,
+                    argv=("/bin/sh", "-c", "cat; echo $A; pwd >&2; exit 7"),
+                    has_input=True,
+                    variables=("A=b=c",),
+                    working_dir="/tmp",
+                )
+                async with runtime.pipe(T1, request) as pipe:
+                    pipe.put(b"in ")
+                    pipe.put(b"")
+                    assert {"stdout": b"in b=c\n", "stderr": b"/tmp\n"} == await read_of(pipe)
+                    assert 7 == await pipe.end()
+
+    async def test_a_port_without_a_listener_is_named(self, ground: Ground) -> None:
+        async with self.started(ground) as runtime:
+            with socket.socket() as unused:
+                unused.bind(("127.0.0.1", 0))
+                request = PipeRequest(kind=PipeKind.CONNECT, port=unused.getsockname()[1])
+                with pytest.raises(RuntimeFailure, match=f"port {request.port} .* refused"):
+                    await runtime.pipe(T1, request).__aenter__()
 
     async def test_a_terminal_has_a_size_that_changes(self, ground: Ground) -> None:
         async with self.started(ground) as runtime:

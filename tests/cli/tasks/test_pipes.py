@@ -207,8 +207,8 @@ def test_the_commands_exit_code_is_ours(far: Far, capfd: Capture) -> None:
     assert "in shop_web.3, task" in said, "which one it was is not plain from a service"
 
 
-def test_options_of_the_command_stand_behind_two_dashes(far: Far, capsys: Capture) -> None:
-    assert main(["exec", "shop_web", "ls", "-l"], far.client.connect) == 2
+def test_exec_needs_a_command_and_known_options(far: Far, capsys: Capture) -> None:
+    assert main(["exec", "shop_web", "-l", "ls"], far.client.connect) == 2
     assert "No such option: -l" in capsys.readouterr().err
     assert main(["exec", "shop_web"], far.client.connect) == 2
     assert main(["exec", "shop_web", "-it", "--", "sh"], far.client.connect) == 2

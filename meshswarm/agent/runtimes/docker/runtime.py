@@ -20,11 +20,13 @@ from attrs import evolve
 
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
+from meshswarm.agent.runtimes import port_pipe
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.cleanup import Sweeper
 from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
+from meshswarm.agent.runtimes.docker.containers.one_off import OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
@@ -45,7 +47,7 @@ from meshswarm.agent.runtimes.docker_background import Background
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
-from meshswarm.model.pipe import PipeRequest
+from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
@@ -129,17 +131,13 @@ class DockerRuntime:
         self.volumes = Volumes(*calls, cluster_id, node_id, self._node_name, folders_file)
         self.seeds = Seeds(self._engine, self._changes, self.board, cluster_id, node_id)
         self._pre_start = PreStart(
-            self._engine,
-            self._changes,
-            self._looks,
-            self._streams,
-            self.board,
-            cluster_id,
-            node_id,
+            self._engine, self._changes, self._looks, self._streams, self.board, cluster_id, node_id
         )
+        self.one_offs = OneOffs(self._engine, self._changes, self._streams, cluster_id, node_id)
         self._sweeper = Sweeper(
             {
                 "containers of `pre_start`": self._pre_start.sweep,
+                "containers of `run`": self.one_offs.sweep,
                 "networks": self._networks.sweep,
                 "volumes": self.volumes.sweep,
                 "files of projects": self.seeds.sweep,
@@ -420,10 +418,19 @@ class DockerRuntime:
 
     @contextlib.asynccontextmanager
     async def pipe(self, task_id: TaskId, request: PipeRequest) -> AsyncIterator[Pipe]:
-        """Open a pipe to an exec session, or to an archive of a path."""
-        container = self._container(task_id)
+        """Open a pipe to an exec session, a one-off container, a port, or an archive of a path."""
+        held = self._held(task_id)
+        if request.kind is PipeKind.CONNECT:  # it blocks no thread, so it needs no slot
+            dial = partial(pipes.dial, self._engine, held, request.port)
+            async with port_pipe.opened(request.port, dial) as connection:
+                yield connection
+            return
+        if request.kind is PipeKind.ONE_OFF:
+            opened = self.one_offs.opened(held, self.board.spec_of(task_id), request)
+        else:
+            opened = pipes.opened(self._engine, self._streams, held.runtime_id, request)
         with self._stream_slot():
-            async with pipes.opened(self._engine, self._streams, container, request) as pipe:
+            async with opened as pipe:
                 yield pipe
 
     async def stats(self, task_id: TaskId) -> Stats:

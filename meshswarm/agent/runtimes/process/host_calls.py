@@ -27,6 +27,7 @@ from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
+from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
@@ -255,6 +256,13 @@ class ProcessHost:
             free_ports=self.dir(task_id).life().free_ports,
         )
         return evolve(launch, argv=tuple(argv))
+
+    def launch_for(self, task_id: TaskId, request: PipeRequest) -> Launch:
+        """Return the command at the end of a pipe, within the task's limits."""
+        launch = self.launch_beside(task_id, request.argv, is_limited=True)
+        if (record := self.record(task_id)) is None:
+            raise RuntimeFailure(Reason.START_FAILED, f"task {task_id} is not here")
+        return launch_spec.as_requested(launch, record.assignment.spec, request)
 
     def stats(self, task_id: TaskId) -> Stats:
         """Return the usage of the task's cgroup; without limits, that of the processes in its

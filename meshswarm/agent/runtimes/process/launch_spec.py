@@ -11,13 +11,14 @@ import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.agent.devices import variables_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port, Protocol
+from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
@@ -133,6 +134,22 @@ def launch(
         working_dir=spec.working_dir or "/",
         user=user_of(spec),
         cgroups=cgroups,
+    )
+
+
+def as_requested(beside: Launch, spec: TaskSpec, request: PipeRequest) -> Launch:
+    """Return a command beside a task with the user, directory and variables of the request."""
+    argv = request.argv
+    if request.entrypoint is not None:
+        argv = request.entrypoint + argv
+    elif request.kind is PipeKind.ONE_OFF:
+        argv = (spec.entrypoint or ()) + (argv or spec.command or ())
+    return evolve(
+        beside,
+        argv=argv,
+        environment=beside.environment | dict(one.partition("=")[::2] for one in request.variables),
+        working_dir=request.working_dir or beside.working_dir,
+        user=user_of(evolve(spec, user=request.user)) if request.user else beside.user,
     )
 
 

@@ -56,7 +56,7 @@ def _started(launch: Launch, request: PipeRequest, ours: contextlib.ExitStack) -
     with contextlib.ExitStack() as theirs:
         request_file = _open(theirs, memfd_create("pipe"))
         words = {
-            "kind": request.kind.value,
+            "kind": "run" if request.kind is PipeKind.ONE_OFF else request.kind.value,
             "path": request.path,
             "has_terminal": request.window is not None,
             "launch": launch.as_json(),

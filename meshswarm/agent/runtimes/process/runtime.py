@@ -23,7 +23,8 @@ from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.probes import verdicts as probes
-from meshswarm.agent.runtimes import procfs
+from meshswarm.agent.probes.verdicts import address_of
+from meshswarm.agent.runtimes import port_pipe, procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
 from meshswarm.agent.runtimes.process import host_calls, log_times, pipes
@@ -35,7 +36,7 @@ from meshswarm.agent.runtimes.subprocesses import run_command
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
-from meshswarm.model.pipe import PipeRequest
+from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.probe import CommandCheck
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Health, Reason
@@ -171,13 +172,16 @@ class ProcessRuntime:
 
     @contextlib.asynccontextmanager
     async def pipe(self, task_id: TaskId, request: PipeRequest) -> AsyncIterator[Pipe]:
-        """Open a pipe to a process with the task's environment, user, directory and limits."""
+        """Open a pipe to a port, or to a process with the task's environment, user and limits."""
         held = self.board.look(task_id)
         if held is None or held.state is not HeldState.RUNNING:
             raise RuntimeFailure(Reason.START_FAILED, f"task {task_id} does not run")
-        launch = await self._calls.run(
-            partial(self._host.launch_beside, task_id, request.argv, is_limited=True)
-        )
+        if request.kind is PipeKind.CONNECT:
+            dial = partial(port_pipe.connect, [address_of(held, request.port)])
+            async with port_pipe.opened(request.port, dial) as connection:
+                yield connection
+            return
+        launch = await self._calls.run(self._host.launch_for, task_id, request)
         if request.window is not None:
             launch = evolve(launch, environment={"TERM": "xterm"} | launch.environment)
         async with pipes.opened(launch, request) as pipe:

@@ -1,4 +1,4 @@
-"""Open pipes to containers: exec sessions, and archives of files.
+"""Open pipes to containers: exec sessions, archives of files, and connections to ports.
 
 The SDK blocks. So a pipe reads in one of the runtime's threads and writes in a thread of its own.
 Closing the socket wakes both.
@@ -8,15 +8,18 @@ import asyncio
 import contextlib
 import functools
 import queue
+import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
-from meshswarm.agent.runtimes import procfs
+from meshswarm.agent.network.programs import inside
+from meshswarm.agent.probes.verdicts import LOOPBACK, address_of
+from meshswarm.agent.runtimes import port_pipe, procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.exec_socket import ExecSocket
@@ -28,6 +31,7 @@ from meshswarm.agent.runtimes.interface import (
     RuntimeFailure,
 )
 from meshswarm.agent.runtimes.subprocesses import TIMED_OUT
+from meshswarm.agent.task_record import Held
 from meshswarm.model.pipe import PIECE_BYTES, PipeKind, PipeRequest, WindowSize
 from meshswarm.model.task import Reason
 
@@ -66,13 +70,10 @@ async def opened(
             inputs.put(b"")
         return
     made, connection = await pool.run(engine.open_exec, container, request, options)
-    command = CommandPipe(engine, pool, made, connection)
     try:
-        _begin(functools.partial(connection.write_all, command.inputs.taken))
-        yield command
+        with CommandPipe(engine, pool, made, connection) as command:
+            yield command
     finally:
-        command.inputs.put(b"")
-        connection.close()
         await pool.run(_kill, engine, container, made)
 
 
@@ -104,6 +105,25 @@ async def execute(
             message = f"the engine began no command within {timeout_s:g} s"
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message) from None
         return Executed(code=TIMED_OUT, output=f"took longer than {timeout_s:g} s")
+
+
+def dial(engine: Engine, held: Held, port: int) -> socket.socket:
+    """Connect to a port from inside the container's network namespace. Raises `OSError`.
+
+    An agent that cannot enter the namespace connects from its host, as probes do.
+    """
+    found = engine.inspect(held.runtime_id)
+    if found is None or not found["State"]["Running"]:
+        raise RuntimeFailure(Reason.START_FAILED, f"task {held.task_id} does not run")
+    process = Path(f"/proc/{found['State']['Pid']}")
+    addresses = [(host, port) for host in (LOOPBACK, "::1", held.address) if host]
+    with (
+        contextlib.suppress(PermissionError, FileNotFoundError),
+        (process / "ns/net").open("rb") as namespace,
+    ):
+        if held.runtime_id in (process / "cgroup").read_text():  # the engine may be remote
+            return inside(namespace.fileno(), lambda: port_pipe.connect(addresses))
+    return port_pipe.connect([address_of(held, port)])
 
 
 def _begin(work: Callable[[], T]) -> "Future[T]":
@@ -192,6 +212,16 @@ class CommandPipe:
         self._pool = pool
         self._made = made
         self._connection = connection
+
+    def __enter__(self) -> Self:
+        """Begin to pass input on."""
+        _begin(functools.partial(self._connection.write_all, self.inputs.taken))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close the connection."""
+        self.inputs.put(b"")
+        self._connection.close()
 
     async def read(self) -> Piece | None:
         """Return the next output."""

@@ -191,6 +191,9 @@ class Engine(EngineConnection):
                 "AttachStdout": True,
                 "AttachStderr": True,
                 "Tty": window is not None,
+                "User": request.user,
+                "WorkingDir": request.working_dir,
+                "Env": list(request.variables),
                 **size,
                 **(options or {}),
             }
@@ -210,6 +213,24 @@ class Engine(EngineConnection):
         if window is not None:
             self.resize_exec(made, window)  # an engine before API 1.42 ignores the initial size
         return made, connection
+
+    def attach(self, container: str, request: PipeRequest) -> ExecSocket:
+        """Return a connection to the input and output of a container that is about to start."""
+        with self._changes(Reason.START_FAILED) as client:
+            response = client.post(
+                f"{client.base_url}/v{client.api_version}/containers/{container}/attach",
+                params={"stream": 1, "stdin": int(request.has_input), "stdout": 1, "stderr": 1},
+                headers={"Connection": "Upgrade", "Upgrade": "tcp"},
+                stream=True,
+            )
+            if response.status_code >= 400:
+                raise failure_of(message_of(response.content), Reason.START_FAILED)
+            return ExecSocket(response, has_terminal=request.window is not None)
+
+    def resize(self, container: str, window: WindowSize) -> None:
+        """Resize the terminal of a container. Nothing happens if the container has ended."""
+        with contextlib.suppress(RuntimeFailure), self._changes(Reason.NONE) as client:
+            client.resize(container, height=window.rows, width=window.columns)
 
     def resize_exec(self, made: str, window: WindowSize) -> None:
         """Resize the terminal of an exec session. Nothing happens if the session has ended."""
