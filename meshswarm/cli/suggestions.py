@@ -19,7 +19,6 @@ OF_OTHERS: Mapping[str, str] = {
     "job start": "meshswarm job run JOB",
     "job stop": "meshswarm job cancel JOB",
     "swarm": "meshswarm cluster init --help",
-    "run": "meshswarm job run JOB",
     "info": "meshswarm cluster status",
     "get": "meshswarm ps",
     "describe": "meshswarm service inspect SERVICE",

@@ -9,6 +9,7 @@ from typer._click.shell_completion import ShellComplete
 from typer.core import TyperGroup
 from typer.main import get_command
 
+from meshswarm.cli.contexts.late_option import add_context_option
 from meshswarm.cli.lazy import OUTLINE
 from meshswarm.cli.main import app
 from meshswarm.cli.terminal.options import Options
@@ -38,6 +39,7 @@ def test_all_commands_options_and_values_are_completed_as_by_the_real_commands()
     real = TyperGroup(
         commands=dict(root.commands), params=root.params, context_settings=root.context_settings
     )
+    add_context_option(real)
     assert [("shop_web", None)] == completions(root, client, ["service", "ps"], "sh")
     for path, command in [("", root), *outline.walk("", root)]:
         asked = [([], ""), ([], "-"), (["x"], "")]

@@ -58,7 +58,8 @@ def test_no_description_in_a_list_of_commands_is_cut_off(
     """The first sentence of each description fits beside the name in a terminal of 80 columns."""
     monkeypatch.setenv("COLUMNS", "80")
     assert main([*path.split(), "--help"]) == 0
-    listed = capsys.readouterr().out.partition("\nCommands:\n")[2].splitlines()
+    text = capsys.readouterr().out.partition("\nCommands:\n" if path else "\nEvery day:\n")[2]
+    listed = [line for line in text.partition("\nOptions:")[0].splitlines() if line[:1] == " "]
     assert listed
     assert [] == [line for line in listed if not line.endswith(".") or line.endswith("...")]
 

@@ -8,10 +8,11 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
+from meshswarm.errors import Unavailable
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.shop_hosts import PATIENT, Shop, view
@@ -24,11 +25,16 @@ pytestmark = [pytest.mark.engines, pytest.mark.long]
 SERVERS = "echo hello > /tmp/index.html; httpd -p 127.0.0.1:81 -h /tmp; httpd -p 80 -h /tmp; "
 
 
+def are_wired(hosts):
+    with suppress(Unavailable):
+        return 2 == sum(node.number > 0 for node in view(hosts).nodes.values())
+
+
 @pytest.fixture(scope="module")
 def shop():
     settings = PATIENT | {"MESHSWARM_AGENT_RUNTIMES": "docker,process"}
     with fleet("a", "b", environment=settings) as hosts:
-        eventually(lambda: 2 == sum(node.number > 0 for node in view(hosts).nodes.values()))
+        eventually(lambda: are_wired(hosts))
         (hosts.folder / "word").write_text("sesame\n")
         services = {
             "web": service(on="== a", networks=["back", "default"], secrets=["word"]),

@@ -55,11 +55,11 @@ from tools.references import (
     network_keys,
     pool_keys,
     registry_keys,
-    single_keys,
     stack_keys,
     transfer_keys,
     volume_backup_keys,
 )
+from tools.references.single_keys import FORWARD, RESULT
 from tools.references.source import fields_of, keys_of
 
 
@@ -337,15 +337,8 @@ SECTIONS = (
     Section("Differences", "`stack diff`", fields_of(Difference), stack_keys.DIFFERENCE),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
     Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
-    Section(
-        "Single results", "the command that each key names", single_keys.RESULT, single_keys.RESULT
-    ),
-    Section(
-        "Forwarded ports",
-        "`port-forward`, one object a line",
-        keys_of(forward_row),
-        single_keys.FORWARD,
-    ),
+    Section("Single results", "the command that each key names", RESULT, RESULT),
+    Section("Forwarded ports", "`port-forward`, one object a line", keys_of(forward_row), FORWARD),
     Section("Images", "`image ls`", keys_of(image_row), image_keys.IMAGE),
     Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
     Section(

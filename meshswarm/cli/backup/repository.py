@@ -28,7 +28,7 @@ from meshswarm.store.lookups import backups
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(
-    no_args_is_help=True, help="Back up the cluster's state, data and images, and restore them."
+    no_args_is_help=True, help="Back up and restore the cluster's state, data and images."
 )
 
 

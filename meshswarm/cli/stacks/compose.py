@@ -25,7 +25,7 @@ class _WithRootCommands(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         own = super().get_command(ctx, cmd_name)
-        return own or ctx.find_root().command.commands.get(cmd_name)
+        return own or ctx.find_root().command.get_command(ctx, cmd_name)
 
 
 app = typer.Typer(no_args_is_help=True, cls=_WithRootCommands)

@@ -76,7 +76,7 @@ def test_a_local_port_that_is_taken_is_refused_with_a_way_out(far, capsys):
     assert "`:80` chooses a free local port" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("line", ["ps @", "node @ ls", "node ls @", "exec @ web ls"])
+@pytest.mark.parametrize("line", ["ps @", "node @ ls", "node ls @", "compose exec @ web ls"])
 def test_the_context_may_follow_the_command(far, tmp_path, line):
     file, used = tmp_path / "other.toml", []
     file.touch()
