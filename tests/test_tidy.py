@@ -66,11 +66,11 @@ def test_no_module_belongs_to_no_one() -> None:
 
 
 def test_a_package_says_what_it_is_for_and_nothing_else() -> None:
-    """So that importing `agent.plan` never loads Docker; the top adds its version and old names."""
+    """So that importing `agent.plan` never loads Docker; the top adds a version and lazy names."""
     wrong = []
     for path in sorted(PACKAGE.rglob("__init__.py")):
         module = ast.parse(path.read_text())
-        statements = 4 if path.parent == PACKAGE else 1
+        statements = 7 if path.parent == PACKAGE else 1
         if ast.get_docstring(module) is None or len(module.body) != statements:
             wrong.append(str(path.relative_to(ROOT)))
     assert [] == wrong

@@ -64,6 +64,7 @@ PARTS = {
     "Automate": (
         "ci",
         "python",
+        "controllers",
         "docker-api",
         "node-autoscale",
     ),
@@ -72,6 +73,7 @@ PARTS = {
         "attributes",
         "settings",
         "json",
+        "tables",
         "limits",
         "performance",
         "contributing",

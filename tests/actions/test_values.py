@@ -25,6 +25,7 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.actions.stacks.report import DeployOutcome
 from meshswarm.errors import Conflict, WaitTimedOut
+from meshswarm.sdk.streams import open_streams
 from meshswarm.store.commands import PutConfig
 from tests.actions.checks.test_volume_warnings import deployed_database
 from tests.support.fake_cluster import then
@@ -132,10 +133,20 @@ async def test_a_wait_that_fails_ends_its_progress(client):
     assert WaitEnded() == events[-1]
 
 
+async def test_a_program_finds_the_warnings_of_its_file_in_the_report(
+    client, shop, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    shop(DATABASE + ", web: {image: 'web$NOT_SET'}")
+    async with open_streams() as streams:
+        report = await meshswarm.AsyncCluster(client, streams, lambda _: None).deploy(tmp_path)
+    assert 1 == sum("NOT_SET" in text for text in report.warnings)
+
+
 async def test_the_example_of_the_manual_runs(client, shop, tmp_path, monkeypatch):
     page = (Path(meshswarm.__file__).parent / "docs" / "python.md").read_text()
     names = {}
-    exec(page.split("```python\n")[2].partition("```")[0], names)
+    exec(page.split("```python\n")[-1].partition("```")[0], names)
     shop(DATABASE + ", web: {image: web}")
     (tmp_path / "compose.yml").rename(tmp_path / "compose.yaml")
     monkeypatch.chdir(tmp_path)

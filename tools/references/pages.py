@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshswarm.compose.attributes import reference as compose
-from tools.references import commands, json_keys, limits, metrics, settings
+from tools.references import commands, json_keys, limits, metrics, settings, tables
 
 DOCS = Path(__file__).parents[2] / "meshswarm" / "docs"
 
@@ -18,6 +18,7 @@ GENERATED: dict[Path, Callable[[], str]] = {
     DOCS / "limits.md": limits.markdown,
     DOCS / "metrics.md": metrics.markdown,
     DOCS / "settings.md": settings.markdown,
+    DOCS / "tables.md": tables.markdown,
 }
 
 

@@ -39,10 +39,10 @@ class Latest:
             async for view in newer:
                 await self._coming.put(view)
 
-    async def next(self) -> View:
-        """Return the next view, or the last one again after a pause."""
+    async def next(self, pause_s: float | None = None) -> View:
+        """Return the next view, or the last one again after a pause, by default of `AGAIN_S`."""
         try:
-            async with asyncio.timeout(None if self._view is None else AGAIN_S):
+            async with asyncio.timeout(None if self._view is None else pause_s or AGAIN_S):
                 self._view = await self._coming.get()
         except TimeoutError:
             assert self._view is not None, "the first view is waited for"

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 
 from attrs import evolve
@@ -116,11 +116,11 @@ async def _given_up(
     return await crash_error(client, looping, tell) if looping else None
 
 
-async def views(client: Client) -> AsyncGenerator[View, None]:
+async def views(client: Client, tables: Sequence[Table] = TABLES) -> AsyncGenerator[View, None]:
     """Yield a view with all acknowledged changes, then every newer one."""
-    present = await client.read(*TABLES)
+    present = await client.read(*tables)
     yield present
-    async with aclosing(client.watch(*TABLES)) as watched:
+    async with aclosing(client.watch(*tables)) as watched:
         async for view in watched:
             if view.index > present.index:
                 yield view

@@ -66,7 +66,9 @@ def context_for(cluster_id: str, named: Path | None) -> Path | None:
 
 
 @asynccontextmanager
-async def connect(named: Path | None) -> AsyncIterator["Client"]:
+async def connect(
+    named: Path | None, on_wait: Callable[[str], None] = say
+) -> AsyncIterator["Client"]:
     """Yield a client of the cluster that this context file describes, or the current context."""
     from meshswarm.cli.contexts.known_managers import present_managers
     from meshswarm.cli.contexts.line import context_in
@@ -95,7 +97,7 @@ async def connect(named: Path | None) -> AsyncIterator["Client"]:
             pair,
             name=name,
             managers=managers,
-            on_wait=say,
+            on_wait=on_wait,
             addresses_file=state_home() / "addresses",
         ) as client:
             yield client
