@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from meshswarm.cluster.consensus.state_hash import state_fingerprint
 from meshswarm.errors import Corrupt, Denied, Invalid, MeshswarmError
 from meshswarm.features.backup.file import BackupReader, BackupWriter, Contents, Ending
-from meshswarm.features.backup.keys import Effort, Secret, new_keys
+from meshswarm.features.backup.keys import Effort, Secret, keys_of, new_keys
+from meshswarm.features.backup.leader import key_process
 from meshswarm.ids import ClusterId, Index, Term
 from meshswarm.store.view_encoding import view_of_slices, view_slices
 from tests.support.fake_cluster import cluster_of
@@ -125,3 +126,17 @@ def test_slices_cannot_be_dropped_swapped_repeated_or_followed() -> None:
         with pytest.raises(Corrupt):
             read(start + b"".join(wrong))
     assert Index(VIEW.index) == CONTENTS.index
+
+
+@pytest.mark.slow
+async def test_the_leader_derives_keys_outside_its_own_process() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delattr("nacl.pwhash.argon2id.kdf")
+        lock, keys = await key_process.derive_keys(PASSPHRASE)
+    assert (keys, Effort().memory_bytes) == (keys_of(PASSPHRASE, lock), lock.memory_bytes)
+
+
+async def test_a_killed_derivation_names_its_need_of_memory(monkeypatch) -> None:
+    monkeypatch.setattr(key_process, "PROGRAM", ("sh", "-c", "kill -KILL $$"))
+    with pytest.raises(MeshswarmError, match="256 MiB of memory: exit code -9"):
+        await key_process.derive_keys(PASSPHRASE)
