@@ -1,13 +1,10 @@
 """The HTTP entry on three hosts: Traefik in containers, and a private authority."""
 
 import json
-import subprocess
-import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -15,16 +12,14 @@ from meshswarm.model.entry import ENTRY
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import close_with_ufw
-from tests.support.http_entry import ask, authority, connected, get, load
+from tests.support.http_entry import TRAEFIK, ask, authority, connected, get, load, put_traefik
 from tests.support.patience import PATIENCE_S
 from tools.rig.fleet import CLIENTS, Fleet, fleet
-from tools.with_engine import traefik
 
 pytestmark = [pytest.mark.engines, pytest.mark.traefik]
 
 NAMES = ("a", "b", "c")
 HOST = "shop.test"
-TRAEFIK = "meshswarm-test-traefik:1"
 
 SERVE = r"""
 mkdir -p /tmp/w/cgi-bin; cd /tmp/w; echo $$VERSION > index.html
@@ -59,14 +54,7 @@ def hosts() -> Iterator[Fleet]:
         tempfile.TemporaryDirectory(prefix="meshswarm-test-", dir="/dev/shm") as memory,
         fleet(*NAMES, environment={"MESHSWARM_AGENT_FILES_DIR": memory, "no_proxy": "*"}) as made,
     ):
-        archive = made.folder / "traefik.tar"
-        with tarfile.open(archive, "w", dereference=True) as packed:
-            packed.add(str(traefik()), "bin/traefik")
-            for loader in Path("/").glob("lib*/ld-linux*"):  # conda-forge's build starts with it
-                packed.add(loader)
-        commands = (["docker", "-H", made.engines[one].url, "import"] for one in NAMES[:2])
-        imports = [subprocess.Popen([*one, archive, TRAEFIK]) for one in commands]
-        assert [0, 0] == [one.wait() for one in imports]
+        put_traefik(made.folder, *(made.engines[one].url for one in NAMES[:2]))
         for name in NAMES:
             close_with_ufw(made.rig, name)
         yield made

@@ -4,15 +4,12 @@ The laptop reaches `b` and `c` only through `a`, and no manager's port. On `b` i
 whose sudo needs a password. The tests of this file build on each other.
 """
 
-import io
 import json
 import os
-import platform
 import shutil
 import subprocess
 import sys
 import sysconfig
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,14 +17,14 @@ import pytest
 
 from meshswarm import __version__
 from meshswarm.actions.hosts import facts
-from meshswarm.actions.hosts.build import Wheels, this_build
+from meshswarm.actions.hosts.build import this_build
 from meshswarm.actions.hosts.layout import GO_BACK, UNIT
 from meshswarm.actions.hosts.uninstall import BACKUPS
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.released import ROOT, released
-from tests.support.ssh_hosts import LAPTOP, PASSWORD, Servers, servers
+from tests.support.ssh_hosts import LAPTOP, PASSWORD, Servers, fetch_wheels, servers
 from tools.rig import s3
 from tools.rig.engine import SUITE_VARIABLE
 
@@ -64,17 +61,7 @@ mv /usr/sbin/conntrack.away /usr/sbin/conntrack
 
 @pytest.fixture(scope="module")
 def wheels(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """Return a folder with wheels from the package index, which no host of the rig reaches."""
-    folder = tmp_path_factory.mktemp("wheels")
-    here = facts.Facts(
-        machine=platform.machine(),
-        glibc=platform.libc_ver()[1],
-        python_version=platform.python_version().rpartition(".")[0],
-    )
-    archive = Wheels(this_build(), None).archive_for(here)
-    with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
-        opened.extractall(folder, filter="data")
-    return str(folder)
+    return fetch_wheels(tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import tarfile
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -21,6 +22,8 @@ from tools.with_engine import traefik
 
 Address = tuple[str, int]
 
+TRAEFIK = "meshswarm-test-traefik:1"
+
 
 def require() -> None:
     """Return if Traefik and pebble are installed; else skip the test, or fail it in CI."""
@@ -30,6 +33,19 @@ def require() -> None:
     if os.environ.get("CI"):
         pytest.fail(problem, pytrace=False)
     pytest.skip(problem)
+
+
+def put_traefik(folder: Path, *engines: str) -> None:
+    """Create the image `TRAEFIK` in the engines with these URLs."""
+    archive = folder / "traefik.tar"
+    with tarfile.open(archive, "w", dereference=True) as packed:
+        packed.add(str(traefik()), "bin/traefik")
+        for loader in Path("/").glob("lib*/ld-linux*"):  # conda-forge's build starts with it
+            packed.add(loader)
+    imports = [
+        subprocess.Popen(["docker", "-H", one, "import", archive, TRAEFIK]) for one in engines
+    ]
+    assert {0} == {one.wait() for one in imports}
 
 
 def free_ports(count: int) -> list[int]:

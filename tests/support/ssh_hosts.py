@@ -3,15 +3,20 @@
 Whatever is installed on them goes into overlays in the rig's folder, never onto this machine.
 """
 
+import io
 import os
+import platform
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from meshswarm.actions.hosts import facts
+from meshswarm.actions.hosts.build import Wheels, this_build
 from tests.support.dev import eventually
 from tests.support.docker_engine import put_image
 from tools.rig.engine import Engine
@@ -39,13 +44,16 @@ chmod +x "$own/local/sbin/journalctl"
 mount --bind "$own/opt" /opt; mount --bind "$own/local" /usr/local
 ln -s "$5" /run/docker.sock
 id sshd || useradd --system sshd
-useradd --home-dir / --shell /bin/sh anna
+id anna || useradd --home-dir / --shell /bin/sh anna
 echo "anna:$6" | chpasswd
 usermod --password '*' --shell /bin/sh root
 printf 'Defaults !fqdn\nanna ALL=(ALL) ALL\n' > /etc/sudoers
 install -m 644 "$keys/user.pub" /etc/keys/all
 /usr/sbin/sshd -f /dev/null -h "$keys/host" -o AuthorizedKeysFile=/etc/keys/all -o StrictModes=no \
     -E "$own/sshd.log"
+if [ -e /etc/systemd/system/multi-user.target.wants/meshswarm.service ]; then
+    systemctl daemon-reload; systemctl start meshswarm
+fi
 """
 
 
@@ -64,8 +72,21 @@ def unpack_packages() -> None:
         Path(folder, "files").rename(UNPACKED)
 
 
+def fetch_wheels(folder: Path) -> str:
+    """Fill a folder for `--wheels` from the package index, which no host of the rig reaches."""
+    here = facts.Facts(
+        machine=platform.machine(),
+        glibc=platform.libc_ver()[1],
+        python_version=platform.python_version().rpartition(".")[0],
+    )
+    archive = Wheels(this_build(), None).archive_for(here)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
+        opened.extractall(folder, filter="data")
+    return str(folder)
+
+
 class Servers:
-    """The servers, and a laptop that reaches only port 22 of the first one, its jump host."""
+    """The servers, and a laptop that reaches no manager's port."""
 
     def __init__(self, rig: Rig, names: tuple[str, ...]) -> None:
         self.rig, self.names = rig, names
@@ -73,7 +94,8 @@ class Servers:
         self.ssh_config = self.laptop / "ssh_config"
         self.engines = {name: Engine(rig, name) for name in names}
 
-    def boot(self) -> None:
+    def boot(self, *, has_jump_host: bool) -> None:
+        """Start the servers. With a jump host, the laptop reaches only the first one's sshd."""
         self.laptop.mkdir()
         for key in ("host", "user"):
             keygen = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.laptop / key]
@@ -81,17 +103,33 @@ class Servers:
         (self.laptop / "known").write_text(f"* {(self.laptop / 'host.pub').read_text()}")
         jump, *others = self.names
         lines = [f"Host {name}\n HostName {self.rig.address(name)}" for name in self.names]
-        lines += [f"Host {' '.join(others)}\n ProxyJump root@{jump}", "Host *\n BatchMode yes"]
+        if has_jump_host:
+            lines += [f"Host {' '.join(others)}\n ProxyJump root@{jump}"]
+        lines += ["Host *\n BatchMode yes"]
         lines += [f" IdentityFile {self.laptop}/user", f" UserKnownHostsFile {self.laptop}/known"]
         self.ssh_config.write_text("\n".join([*lines, " IdentityAgent none", ""]))
-        only = ("-o", "eth0", "-p", "tcp", "-d", self.rig.address(jump), "--dport", "22")
-        self.rig.run(LAPTOP, "iptables", "-w", "-A", "OUTPUT", *only, "-j", "ACCEPT")
+        for name in [jump] if has_jump_host else self.names:
+            only = ("-o", "eth0", "-p", "tcp", "-d", self.rig.address(name), "--dport", "22")
+            self.rig.run(LAPTOP, "iptables", "-w", "-A", "OUTPUT", *only, "-j", "ACCEPT")
         mesh = ("-o", "eth0", "-p", "tcp", "-m", "multiport", "--dports", "22,4747")
         self.rig.run(LAPTOP, "iptables", "-w", "-A", "OUTPUT", *mesh, "-j", "REJECT")
+        self.power_on(*self.names)
+
+    def wipe(self) -> None:
+        """Replace all servers with empty ones, which have the same names and addresses."""
         for engine in self.engines.values():
+            engine.crash()
+        for name in self.names:
+            self.rig.erase(name)
+        self.power_on(*self.names)
+
+    def power_on(self, *names: str) -> None:
+        """Start the engine and sshd of these servers, and the node where it is enabled."""
+        engines = {name: self.engines[name] for name in names}
+        for engine in engines.values():
             engine.power_on()
         systemctl = Path(__file__).with_name("stand_ins") / "systemctl.py"
-        for name, engine in self.engines.items():
+        for name, engine in engines.items():
             engine.await_answer()
             with engine.api() as api:
                 assert not put_image(api)
@@ -111,15 +149,19 @@ class Servers:
         own = {"PATH": path, "HOME": "/var/root"}
         return subprocess.run(command, env=own, input="", capture_output=True, text=True)
 
-    def try_(self, *arguments: str, tree: Path | None = None) -> subprocess.CompletedProcess[str]:
-        """Run `meshswarm` on the laptop, from this source tree. Its input is anna's password."""
+    def environment(self) -> dict[str, str]:
+        """Return the variables of commands on the laptop."""
         homes = {f"XDG_{name}_HOME": str(self.laptop / name) for name in ("CONFIG", "STATE")}
         own = {key: value for key, value in os.environ.items() if key != "MESHSWARM_CONTEXT"}
+        return own | homes
+
+    def try_(self, *arguments: str, tree: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """Run `meshswarm` on the laptop, from this source tree. Its input is anna's password."""
         with self.rig.entered(LAPTOP):
             return subprocess.run(
                 [sys.executable, "-m", "meshswarm", *arguments],
                 cwd=tree,
-                env=own | homes,
+                env=self.environment(),
                 input=f"{PASSWORD}\n",
                 capture_output=True,
                 text=True,
@@ -133,9 +175,9 @@ class Servers:
 
 
 @contextmanager
-def servers(*names: str) -> Iterator[Servers]:
+def servers(*names: str, has_jump_host: bool = True) -> Iterator[Servers]:
     unpack_packages()
     with raised(*names, LAPTOP) as rig:
         made = Servers(rig, names)
-        made.boot()
+        made.boot(has_jump_host=has_jump_host)
         yield made

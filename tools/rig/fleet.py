@@ -7,9 +7,7 @@ with fleet("a", "b", "c") as hosts:      # this thread is on a fourth host, `cli
     hosts.start_node("b")
 """
 
-import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -108,12 +106,7 @@ class Fleet:
         for host in hosts:
             self.crash(host)
         for host in hosts:
-            for path in (one for one in self.folder.glob(f"{host}.*") if one.suffix != ".log"):
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
-            for link in json.loads(self.rig.run(host, "ip", "-json", "-details", "link")):
-                if link.get("linkinfo", {}).get("info_kind") in ("bridge", "wireguard", "vxlan"):
-                    self.rig.run(host, "ip", "link", "delete", link["ifname"])
-            self.rig.run(host, "nft", "flush", "ruleset")
+            self.rig.erase(host)
             self.engines[host].power_on()
         for host in hosts:
             self.engines[host].await_answer()

@@ -35,6 +35,7 @@ PROGRAMS = (
     "bin/initdb",
     "bin/psql",
     "bin/pg_dump",
+    "bin/pg_isready",
     "lib/plpgsql.so",
     "lib/dict_snowball.so",
 )
@@ -43,8 +44,10 @@ SHARED_FOR_ENGLISH = ("tsearch_data/english.stop", "zoneinfo/UTC", "zoneinfo/GMT
 
 START = f"""
 if [ ! -e {DATA}/PG_VERSION ]; then
-    initdb --username postgres --auth trust --no-locale --no-instructions || exit 1
-    echo 'host all all all trust' >> {DATA}/pg_hba.conf
+    method=${{POSTGRES_PASSWORD_FILE:+scram-sha-256}}
+    initdb --username postgres --auth trust --no-locale --no-instructions \\
+        ${{method:+--pwfile "$POSTGRES_PASSWORD_FILE"}} || exit 1
+    echo "host all all all ${{method:-trust}}" >> {DATA}/pg_hba.conf
     echo 'create table writes (number bigint primary key)' | postgres --single postgres
 fi
 exec postgres -c listen_addresses='*'

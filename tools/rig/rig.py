@@ -14,6 +14,7 @@ container engines look for.
 
 import ctypes
 import itertools
+import json
 import os
 import shutil
 import signal
@@ -180,6 +181,15 @@ class Rig:
         """Kill every process of the host and wait until they are gone."""
         self.reap(host)
         _kill_all_in(self.namespace(host))
+
+    def erase(self, host: str) -> None:
+        """Delete the files, network devices and rules of a host that is off. Its logs stay."""
+        for path in (one for one in self.scratch.glob(f"{host}.*") if one.suffix != ".log"):
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        for link in json.loads(self.run(host, "ip", "-json", "-details", "link")):
+            if link.get("linkinfo", {}).get("info_kind") in ("bridge", "wireguard", "vxlan"):
+                self.run(host, "ip", "link", "delete", link["ifname"])
+        self.run(host, "nft", "flush", "ruleset")
 
     @contextmanager
     def entered(self, host: str) -> Iterator[None]:
