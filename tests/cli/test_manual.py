@@ -23,6 +23,7 @@ from meshswarm.compose.load import load
 ROOT = Path(__file__).parents[2]
 DOCS = Path(meshswarm.__file__).parent / "docs"
 PAGES = read_pages()
+TEXTS = {**PAGES, "README": (ROOT / "README.md").read_text()}
 ORDER = [topic for topics in PARTS.values() for topic in topics]
 BLOCK = re.compile(r"^```[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"(?<!`)`([^`\n]+)`(?!`)")
@@ -67,10 +68,10 @@ def parse(words: list[str]) -> None:
         context = command.make_context(name, words, parent=context)
 
 
-@pytest.mark.parametrize("topic", PAGES)
+@pytest.mark.parametrize("topic", TEXTS)
 def test_every_command_of_a_page_parses(topic: str) -> None:
     wrong = []
-    for line, is_complete in command_lines(PAGES[topic]):
+    for line, is_complete in command_lines(TEXTS[topic]):
         try:
             parse(words_of(line))
         except typer.Exit:  # `--help`, `--version`
@@ -91,10 +92,10 @@ def test_a_wrong_command_would_be_found(line: str) -> None:
 YAML = re.compile(r"^```yaml\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
-@pytest.mark.parametrize("topic", PAGES)
+@pytest.mark.parametrize("topic", TEXTS)
 def test_every_compose_example_of_a_page_is_valid(topic: str) -> None:
     """An example may leave out the image, and what other parts of the file define."""
-    for example in YAML.findall(PAGES[topic]):
+    for example in YAML.findall(TEXTS[topic]):
         file = yaml.safe_load(example)
         if not {"services", "jobs", "volumes"} & file.keys():
             continue
@@ -156,7 +157,7 @@ def test_every_page_is_in_one_part() -> None:
 
 
 def test_the_readme_lists_the_pages_in_their_order() -> None:
-    text = (ROOT / "README.md").read_text()
+    text = TEXTS["README"]
     assert re.findall(r"^\| \[([\w-]+)\]\(meshswarm/docs/\1\.md\)", text, re.MULTILINE) == ORDER
 
 
