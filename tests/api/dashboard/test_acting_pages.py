@@ -114,7 +114,7 @@ async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium
         await expect(page.locator("#numbers")).to_have_text("1 2 3")
         await file.fill("name: edge\nservices:\n  a:\n    image: a\n    env_file: <b>.env\n")
         await expect(answer).to_have_text("This cannot be deployed: compose.yml has an error.")
-        await expect(page.locator(".note")).to_contain_text("`<b>.env` cannot be read")
+        await expect(page.locator("#plan .note")).to_contain_text("`<b>.env` cannot be read")
         await page.get_by_role("button", name="Line 5:").click()
         assert "    env_file: <b>.env" == await page.evaluate("getSelection().toString()")
 
