@@ -5,9 +5,8 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 
-from attrs import evolve, frozen
+from attrs import evolve, fields_dict, frozen
 
-from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.api.dashboard.buttons import Button, rollback_button, scale_button, service_button
 from meshswarm.api.dashboard.models.replicas import Replica, explanation, plainly, replica_of
 from meshswarm.api.dashboard.models.words import Tone, counted
@@ -281,13 +280,20 @@ def way_back(view: View, service: Service) -> Button | None:
     target = tag if tag and tag != present and len(tag) <= 16 else f"revision {earlier.number}"
     name, stack = service.spec.name, service.spec.stack
     button = rollback_button(f"Roll back to {target}", name, stack, earlier.number)
-    changes = spec_changes(
-        service.spec, evolve(service.spec, task=earlier.task), project_paths(view)
-    )
-    differs = f"What changes: {changes.replace(' -> ', ' → ') or 'no setting'}."
+    differs = f"What changes: {', '.join(_changes(service.spec.task, earlier.task)) or 'nothing'}."
     harm = f"This replaces the tasks of revision {service.revision}."
     harm += " The data in volumes does not go back." if volumes_of(service.spec.task) else ""
     return evolve(button, question=f"Roll {name} back to {target}? {harm} {differs}")
+
+
+def _changes(old: TaskSpec, new: TaskSpec) -> Iterator[str]:
+    """Yield the settings that differ. Only the image has its values, as others may be secret."""
+    for name in fields_dict(TaskSpec):
+        was, now = getattr(old, name), getattr(new, name)
+        if was != now and name == "image":
+            yield f"image {was or 'none'} → {now or 'none'}"
+        elif was != now and name != "resolved_image":
+            yield name.replace("_", " ")
 
 
 def resume_button(state: ServiceState, rollout: Rollout) -> Button:
