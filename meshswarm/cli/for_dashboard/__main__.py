@@ -80,7 +80,7 @@ def _limit(order: dict[str, Any]) -> None:
 
 
 def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
-    options = Options(connect=partial(_connect, order), on_notice=_send_notice)
+    options = Options(connect=partial(_connect, order), on_notice=_send_notice, has_full_names=True)
     match order.get("arguments"):
         case ["backup", "restore" as verb, name, *_] | ["volume", "takeover" as verb, name, *_]:
             from meshswarm.cli.for_dashboard.ways_out import restore, take_over

@@ -67,5 +67,7 @@ def services_in(view: View, names: Sequence[str] | None, project: str | None = N
 
 def resolved(options: Options, *names: str) -> list[str]:
     """Ask the cluster for the full names of these services or jobs."""
+    if options.has_full_names:
+        return list(names)
     view = ask(options, lambda client: client.read(*TABLES))
     return [full_name(view, name) for name in names]

@@ -47,6 +47,8 @@ class Options:
     """Whether to show what one manager knows, which may be old."""
     on_notice: Tell = say_notice
     """Takes the warnings and other notices of actions. The dashboard has them sent as values."""
+    has_full_names: bool = False
+    """Whether services are named in full, as by the dashboard, which can connect only once."""
 
     @property
     def wants_document(self) -> bool:
