@@ -6,6 +6,9 @@ from attrs import Factory, frozen
 
 from meshswarm.ids import Version
 
+PATH_LABEL = "io.meshswarm.path"
+"""The label of a config with the path of its file in the project."""
+
 
 @frozen(kw_only=True, weakref_slot=False)
 class Config:

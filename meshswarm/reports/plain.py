@@ -23,3 +23,18 @@ def plain(value: object) -> object:
             return {name: plain(getattr(value, name)) for name in names}
         case _:
             return value
+
+
+def without_defaults(value: object) -> object:
+    """Return `plain(value)` without the attributes that have their defaults."""
+    if isinstance(value, tuple):
+        return [without_defaults(item) for item in value]
+    kind = type(value)
+    if not attrs.has(kind):
+        return plain(value)
+    shown = {}
+    for field in attrs.fields(kind):
+        part = getattr(value, field.name)
+        if part != field.default and (inner := without_defaults(part)) != {}:
+            shown[field.name] = inner
+    return shown

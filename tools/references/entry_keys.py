@@ -1,5 +1,6 @@
 """The meanings of the keys in `entry ls -o json`."""
 
+from meshswarm.actions.entry_state import certificate_row
 from meshswarm.cli.entry import overview
 from tools.references.source import keys_of
 
@@ -56,7 +57,7 @@ SECTIONS = (
     (
         "Certificate",
         "`certificates` of `entry ls`",
-        keys_of(overview.certificate_row),
+        keys_of(certificate_row),
         {
             "name": "Host name or wildcard",
             "state": "`ordering`, `valid`, `failed`, `expired` or `unused`",

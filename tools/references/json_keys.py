@@ -6,8 +6,8 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.actions.checks.overlay_status import Transport
-from meshswarm.actions.stacks.changes import Change
 from meshswarm.actions.stacks.revision_changes import Difference
+from meshswarm.actions.stacks.spec_changes import Change
 from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli.clients import commands as clients

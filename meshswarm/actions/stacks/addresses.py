@@ -37,11 +37,13 @@ def addresses_of(view: View, stack: str) -> dict[str, tuple[Address, ...]]:
 
     The view needs the services, tasks, nodes and HTTP entries.
     """
+    return service_addresses(view, view.services_of(stack))
+
+
+def service_addresses(view: View, services: Iterable[Service]) -> dict[str, tuple[Address, ...]]:
+    """Return the same as `addresses_of`, for these services."""
     nodes = [node for node in view.sorted_nodes() if carries_traffic(node)]
-    found = {
-        one.spec.name: list(published(view, one, one.spec.task.ports))
-        for one in view.services_of(stack)
-    }
+    found = {one.spec.name: list(published(view, one, one.spec.task.ports)) for one in services}
     if (entry := view.http_entries.get(ENTRY)) is not None and ENTRY in view.service_ids:
         for part in route(sources_of(view.services.values())):
             if part.source.name in found:

@@ -5,9 +5,8 @@ from collections.abc import Iterator, Sequence
 from meshswarm.actions.events import Tell, warning
 from meshswarm.actions.files import row_of
 from meshswarm.client import Client
-from meshswarm.compose.convert.project_files import PATH_LABEL
 from meshswarm.compose.load import Loaded
-from meshswarm.model.config import Config
+from meshswarm.model.config import PATH_LABEL, Config
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.service import ServiceSpec
 

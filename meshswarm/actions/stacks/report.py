@@ -18,12 +18,12 @@ from meshswarm.actions.events import (
     ignore,
 )
 from meshswarm.actions.stacks.addresses import Address, addresses_of
-from meshswarm.actions.stacks.changes import Change, changes_of
+from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.actions.waiting.slots import SlotProgress
 from meshswarm.actions.waiting.wait import LINES_MAX
-from meshswarm.compose.convert.project_files import PATH_LABEL
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError, OutcomeUnknown, RolledBack, Unavailable, WaitTimedOut
+from meshswarm.model.config import PATH_LABEL
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.view import Table, View
 

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.stacks.changes import Change, changes_of
-from meshswarm.compose.convert.project_files import PATH_LABEL
+from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.ids import Version
+from meshswarm.model.config import PATH_LABEL
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack_revision import StackRevision

@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import Factory, frozen
 
-from meshswarm.actions.stacks.changes import Change, changes_of, project_paths
+from meshswarm.actions.stacks.changes import project_paths
+from meshswarm.actions.stacks.spec_changes import Change, changes_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import order_for, with_order
 from meshswarm.control.services.slots import slots_of

@@ -1,26 +1,24 @@
 """Make the rows of `meshswarm entry ls`."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import typer
 from attrs import asdict
 
-from meshswarm.actions.checks.routes import left_outside, reported
+from meshswarm.actions.entry_state import certificate_row, route_problems
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.cli.terminal.rows import instant
-from meshswarm.entry.labels import Router, site_of
+from meshswarm.entry.labels import Router
 from meshswarm.entry.routing import Routed, route, sources_of
 from meshswarm.features.entry.decide import orders
 from meshswarm.features.entry.decide.address import can_hold, nodes_for, obstacle_of
 from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
-from meshswarm.model.entry import ENTRY, Certificate, EntrySettings, EntryStatus, HttpEntry
+from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus, HttpEntry
 from meshswarm.model.network import Protocol
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
-from meshswarm.store.handlers.entry import MAX_CERTIFICATES
 from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.view import Table, View
 
@@ -92,7 +90,7 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
             certificate_row(view, name, settings, at_ms, is_wanted=name in wanted)
             for name in sorted({*wanted, *view.certificates})
         ],
-        "problems": list(_problems(view, parts, statuses)),
+        "problems": list(route_problems(view, parts, statuses)),
         "settings": _plain(settings) if entry else None,
     }
 
@@ -178,42 +176,6 @@ def route_row(view: View, part: Routed, router: Router) -> Row:
         "tls": tls if "https" in router.schemes else None,
         "tasks": len(chosen(filter(None, tasks))),
     }
-
-
-def certificate_row(
-    view: View, name: str, settings: EntrySettings, at_ms: int, *, is_wanted: bool
-) -> Row:
-    """Return the certificate for a name, and why it is missing or not renewed."""
-    row = view.certificates.get(name) or Certificate(name=name)
-    obstacle = orders.obstacle_to(name, settings)
-    if not row.version and len(view.certificates) >= MAX_CERTIFICATES:
-        obstacle = f"the cluster has {MAX_CERTIFICATES} certificates, its limit: use a wildcard"
-    if row.issued is not None:
-        state = "valid" if row.issued.not_after_ms > at_ms else "expired"
-    else:
-        state = "failed" if obstacle or row.error else "ordering"
-    is_planned = is_wanted and not obstacle and state != "ordering"
-    return {
-        "name": name,
-        "state": state if is_wanted else "unused",
-        "expires_at": instant(row.issued.not_after_ms) if row.issued else None,
-        "order_at": instant(max(at_ms, orders.order_at_ms(row, settings))) if is_planned else None,
-        "failures": row.failures,
-        "message": (obstacle or row.error) if is_wanted else "",
-    }
-
-
-def _problems(view: View, parts: list[Routed], statuses: Statuses) -> Iterator[Row]:
-    for part in parts:
-        said = list(reported(view, statuses, part.source.id)) or list(part.problems)
-        task = view.services[part.source.id].spec.task
-        if not (task.networks or task.ports) and any(not b.url for b in part.balancers.values()):
-            said.append("the entry cannot reach its tasks: they have no network and no `ports`")
-        for why in (*said, *site_of(part.source.labelled).notes):
-            yield {"service": part.source.name, "message": why}
-    for service in left_outside(view) if ENTRY in view.service_ids else ():
-        why = "it has Traefik labels, but not the entry's network: meshswarm entry enable"
-        yield {"service": service.spec.name, "message": why}
 
 
 def _plain(settings: EntrySettings) -> dict[str, object]:

@@ -4,7 +4,6 @@ import sys
 from functools import partial
 from typing import Annotated
 
-import attrs
 import typer
 
 from meshswarm.actions.stacks.addresses import addresses_of
@@ -26,7 +25,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.reports.plain import plain
+from meshswarm.reports.plain import plain, without_defaults
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
 from meshswarm.store.view import Table, View
@@ -58,21 +57,6 @@ def _notes(rows: list[Row], row: Row) -> str:
     restores = f"rollback to {row['restores']}" if row["restores"] else ""
     restores += f", which restored {origin}" if origin != row["restores"] else ""
     return "; ".join(str(part) for part in (restores, row["message"], row["reason"]) if part)
-
-
-def _without_defaults(value: object) -> object:
-    """Return `plain(value)` without the attributes that have their defaults."""
-    if isinstance(value, tuple):
-        return [_without_defaults(item) for item in value]
-    kind = type(value)
-    if not attrs.has(kind):
-        return plain(value)
-    shown = {}
-    for field in attrs.fields(kind):
-        part = getattr(value, field.name)
-        if part != field.default and (inner := _without_defaults(part)) != {}:
-            shown[field.name] = inner
-    return shown
 
 
 def history(
@@ -108,7 +92,7 @@ def history(
         raise typer.BadParameter("--filter and --watch are for the list; leave REVISION out")
     found = find_revision(ask(options, lambda client: client.read(*HISTORY)), stack, revision)
     is_whole = options.format in (Format.JSON, Format.YAML)
-    spec = plain(found.spec) if is_whole else _without_defaults(found.spec)
+    spec = plain(found.spec) if is_whole else without_defaults(found.spec)
     show_document(options, {**revision_row(found), "spec": spec})
 
 

@@ -24,6 +24,7 @@ from meshswarm.compose.convert.files import MAX_BYTES, Content
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source.assembly import Read
+from meshswarm.model.config import PATH_LABEL
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -38,8 +39,6 @@ MAX_ALL_BYTES = 16 << 20
 MAX_ENTRIES = 5_000
 """The largest number of files, folders and links in one folder that travels as configs."""
 
-PATH_LABEL = "io.meshswarm.path"
-"""The label of a config with the path of its file in the project."""
 
 _PIECE = MAX_BYTES[FileKind.CONFIG]
 
