@@ -9,8 +9,9 @@ from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.serving import pipe_server
 from meshswarm.agent.volumes.data import MAX_STREAMS
 from meshswarm.api import connections, exchange, tcp_port
-from meshswarm.api.dashboard import children, deploy, live, terminal
+from meshswarm.api.dashboard import children, deploy, live, log_search, terminal
 from meshswarm.api.dashboard import logs as page_logs
+from meshswarm.api.dashboard.lists.page import MAX_ROWS
 from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.docker.specs import templates
 from meshswarm.api.parsing import MAX_HEAD_BYTES
@@ -280,6 +281,21 @@ LIMITS = {
             "Lines of a task's log on a page",
             f"{page_logs.MAX_LINES_PER_S} a second, of {page_logs.MAX_LINE_CHARS:,} characters",
             "Lines are left out or cut",
+        ),
+        Limit(
+            "A search in logs",
+            f"{log_search.TAIL:,} lines of each task; {page_logs.KEPT_LINES} matches",
+            "The last lines are read, and the last matches are shown",
+        ),
+        Limit(
+            "Searches in logs on one manager",
+            f"{children.MAX_AT_ONCE} at the same time, of {children.LOG_SEARCH.seconds} s each",
+            "The page says why the search failed",
+        ),
+        Limit(
+            "Rows of a table, such as that of events",
+            _number(MAX_ROWS),
+            "The others are counted, and the search of a list finds them",
         ),
         Limit("Terminals on one manager", _number(terminal.MAX_TERMINALS), "No further one opens"),
     ),

@@ -51,6 +51,7 @@ class Work:
 COMMAND = Work("command", "command", 60)
 WHAT_IF = Work("what-if", "forecast", 180)
 PLAN = Work("plan", "plan", 180)
+LOG_SEARCH = Work("logs", "log request", 60)
 DEPLOY = Work("deploy", "deploy", 420)
 
 Take = Callable[[str, Any], Awaitable[None]]

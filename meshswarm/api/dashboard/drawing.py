@@ -7,6 +7,7 @@ from enum import Enum
 from attrs import Factory, frozen
 from markupsafe import Markup
 
+from meshswarm.api.dashboard.lists.choice import LISTS, list_page
 from meshswarm.api.dashboard.models import words
 from meshswarm.api.dashboard.models.host_map import host_map
 from meshswarm.api.dashboard.models.host_page import host_page
@@ -23,6 +24,7 @@ from meshswarm.store.lookups.volume_sets import sets_of
 TEMPLATES.globals.update(
     service_link=words.service_link,
     host_link=words.host_link,
+    stack_link=words.stack_link,
     job_link=words.job_link,
     counted=words.counted,
     percent=percent,
@@ -34,13 +36,21 @@ _PART = re.compile(r'<!--part-->\s*(<\w+ id="([^"]+)".*?)<!--/part-->', re.DOTAL
 
 
 class Kind(Enum):
-    """The live pages. Each has a template of its name."""
+    """The live pages. Each has a template of its name, unless it is one of `LISTS`."""
 
     OVERVIEW = "overview"
     SERVICE = "service"
     JOB = "job"
     HOSTS = "hosts"
     HOST = "host"
+    STACKS = "stacks"
+    STACK = "stack"
+    ROUTES = "routes"
+    VOLUMES = "volumes"
+    EVENTS = "events"
+    SECRETS = "secrets"
+    USERS = "users"
+    ADD_NODE = "add-node"
     TOP = "top"
     """Only the top line, for pages that draw their content themselves."""
 
@@ -55,6 +65,8 @@ class Subject:
     chosen: Filter = Filter()
     replica: str = ""
     """The replica whose logs the page of a service shows; empty for all."""
+    revision: int = 0
+    """The revision that the page of a stack shows; 0 for the latest."""
 
 
 @frozen(kw_only=True)
@@ -75,6 +87,8 @@ def sources_of(scene: Scene, subject: Subject) -> tuple[object, ...]:
     survey = scene.survey
     if subject.kind is Kind.TOP:
         return (flag(scene),)
+    if subject.kind.value in LISTS:
+        return flag(scene), scene.quorum, survey
     service = survey.view.service_named(subject.name) if subject.kind is Kind.SERVICE else None
     if service is None:
         return flag(scene), scene.quorum, scene.usage, survey
@@ -93,7 +107,8 @@ def drawn(scene: Scene, subject: Subject, before: Drawing | None = None) -> Draw
     # Without a leader no button would work.
     access = subject.access if scene.quorum.leader else Access(role=AccessRole.VIEW)
     page = _model(scene, subject)
-    template = "missing" if page is None else subject.kind.value
+    kind = subject.kind.value
+    template = "missing" if page is None else "list" if kind in LISTS else kind
     html = render(f"{template}.html", access, page=page, subject=subject, view=scene.survey.view)
     return drawing_of(top, html, before)
 
@@ -114,6 +129,11 @@ def _model(scene: Scene, subject: Subject) -> object | None:
             return host_page(scene, subject.name)
         case Kind.HOSTS:
             return host_map(scene, subject.chosen.q)
+        case kind if kind.value in LISTS:
+            name, revision, text = subject.name, subject.revision, subject.chosen.q
+            return list_page(
+                scene, kind.value, subject.access, name=name, revision=revision, search=text
+            )
         case _:
             return overview(scene, subject.chosen)
 

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard.drawing import Drawing, Kind, Subject, drawn, failure, sources_of
+from meshswarm.api.dashboard.lists.stacks import stack_names
 from meshswarm.api.dashboard.logs import Logs
 from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
@@ -93,8 +94,10 @@ class Dashboard:
             return channel.drawing
 
     def knows(self, subject: Subject) -> bool:
-        """Return whether the service, job or host of a page exists."""
+        """Return whether the stack, service, job or host of a page exists."""
         view = self._backend.view
+        if subject.kind is Kind.STACK:
+            return subject.name in stack_names(view)
         names = {Kind.SERVICE: view.service_ids, Kind.JOB: view.job_ids, Kind.HOST: view.node_ids}
         return not subject.name or subject.name in names[subject.kind]
 

@@ -47,6 +47,11 @@ _CONTROL = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]|[\x00-\x08\x0a-\x1f\x7f]")
 """Colours and other commands for terminals."""
 
 
+def shown_line(text: str) -> str:
+    """Return a line of a log without commands for terminals, cut to `MAX_LINE_CHARS`."""
+    return _CONTROL.sub("", text[:MAX_LINE_CHARS]) + "…" * (len(text) > MAX_LINE_CHARS)
+
+
 class _Feed:
     """The last lines of one service or replica, as JSON: time, replica, text, and kind."""
 
@@ -62,8 +67,7 @@ class _Feed:
         """The names of the nodes whose silence the feed has noted."""
 
     def add(self, at_ms: int, replica: str, text: str, kind: str = "note") -> None:
-        shown = _CONTROL.sub("", text[:MAX_LINE_CHARS]) + "…" * (len(text) > MAX_LINE_CHARS)
-        self.lines.append(json.dumps([at_ms, replica, shown, kind]))
+        self.lines.append(json.dumps([at_ms, replica, shown_line(text), kind]))
         self.count += 1
         for browser in self.browsers:
             browser.set()

@@ -11,6 +11,7 @@ from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import NodeStats
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.drawing import Kind, Subject
+from meshswarm.api.dashboard.lists.choice import LISTS
 from meshswarm.api.dashboard.models.usage import KEPT_MS, Usage, with_round
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId, ServiceId
@@ -48,7 +49,7 @@ class Measurer:
 
     def note(self, subject: Subject) -> None:
         """Note that a page is open."""
-        if subject.kind is Kind.TOP:
+        if subject.kind is Kind.TOP or subject.kind.value in LISTS:
             return
         if self._seen.pop((subject.kind, subject.name), None) is None:
             self._hurried = 2

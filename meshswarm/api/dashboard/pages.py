@@ -6,17 +6,31 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from meshswarm.api.access import caller_of
+from meshswarm.api.access import LOOKING, caller_of
 from meshswarm.api.dashboard.drawing import Kind, Subject
+from meshswarm.api.dashboard.lists.choice import LISTS
 from meshswarm.api.dashboard.live import Dashboard
 from meshswarm.api.dashboard.models.overview import Filter
 from meshswarm.api.dashboard.models.services import Condition
 from meshswarm.api.dashboard.rendering import Handler, page, with_error_page
 from meshswarm.api.dashboard.stream import event_stream
+from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.store.view import Table
 
 MAX_VALUE_CHARS = 256
 """The longest value in the address of a page."""
+
+_TITLES = {Kind.HOSTS: "Nodes", Kind.ADD_NODE: "Add a node"}
+
+_BELOW = {
+    Kind.SERVICE: Kind.OVERVIEW,
+    Kind.JOB: Kind.OVERVIEW,
+    Kind.HOST: Kind.HOSTS,
+    Kind.ADD_NODE: Kind.HOSTS,
+    Kind.STACK: Kind.STACKS,
+}
+"""The page of the top line to which each other page belongs."""
 
 
 def _dashboard(request: Request) -> Dashboard:
@@ -26,7 +40,8 @@ def _dashboard(request: Request) -> Dashboard:
     return dashboard
 
 
-def _value(request: Request, name: str) -> str:
+def value_of(request: Request, name: str) -> str:
+    """Return a value of the path or the query. Raises `Invalid` if it is too long."""
     value: str = request.path_params.get(name) or request.query_params.get(name, "")
     if len(value) > MAX_VALUE_CHARS:
         raise Invalid(f"`{name}` may have {MAX_VALUE_CHARS} characters at most")
@@ -35,16 +50,22 @@ def _value(request: Request, name: str) -> str:
 
 def _subject(request: Request, kind: Kind) -> Subject:
     """Return what the caller asks to see. Raises `Invalid` for a filter that does not exist."""
-    access = caller_of(request).access
+    need = TABLE_NEEDS[Table.SECRETS] if kind is Kind.SECRETS else LOOKING
+    access = caller_of(request, need).access
+    if kind is Kind.STACK:
+        name, revision = value_of(request, "name"), value_of(request, "revision") or "0"
+        if not (revision.isascii() and revision.isdigit()):
+            raise Invalid(f"{revision!r} is not the number of a revision")
+        return Subject(kind=kind, access=access, name=name, revision=int(revision))
     if kind in (Kind.SERVICE, Kind.JOB, Kind.HOST):
-        name, replica = _value(request, "name"), _value(request, "replica")
+        name, replica = value_of(request, "name"), value_of(request, "replica")
         return Subject(kind=kind, access=access, name=name, replica=replica)
-    show, number = _value(request, "show"), _value(request, "page") or "1"
+    show, number = value_of(request, "show"), value_of(request, "page") or "1"
     if show and show not in tuple(Condition):
         raise Invalid(f"there is no filter {show!r}", hint=f"use one of {', '.join(Condition)}")
     if not (number.isascii() and number.isdigit() and int(number) > 0):
         raise Invalid(f"{number!r} is not the number of a page")
-    stack, text = _value(request, "stack"), _value(request, "q")
+    stack, text = value_of(request, "stack"), value_of(request, "q")
     chosen = Filter(show=show, stack=stack, q=text, page=int(number))
     return Subject(kind=kind, access=access, chosen=chosen)
 
@@ -54,6 +75,8 @@ def _page_of(kind: Kind) -> Handler:
         subject, dashboard = _subject(request, kind), _dashboard(request)
         drawing, chosen = await dashboard.drawing(subject), subject.chosen
         query = {"name": subject.name, "replica": subject.replica}
+        if subject.revision:
+            query["revision"] = str(subject.revision)
         if not subject.name:
             query = {"q": chosen.q, "show": chosen.show, "stack": chosen.stack}
             query["page"] = str(chosen.page)
@@ -63,8 +86,8 @@ def _page_of(kind: Kind) -> Handler:
             "live.html",
             200 if dashboard.knows(subject) else 404,
             drawing=drawing,
-            title=subject.name or kind.value.title(),
-            nav="hosts" if kind in (Kind.HOSTS, Kind.HOST) else "overview",
+            title=subject.name or _TITLES.get(kind, kind.value.title()),
+            nav=_BELOW.get(kind, kind).value,
             search=chosen.q,
             live=f"/ui/live/{kind.value}?{urlencode(query)}",
         )
@@ -93,6 +116,8 @@ ROUTES = (
     Route("/ui/jobs/{name}", _page_of(Kind.JOB)),
     Route("/ui/hosts", _page_of(Kind.HOSTS)),
     Route("/ui/hosts/{name}", _page_of(Kind.HOST)),
+    Route("/ui/stacks/{name}", _page_of(Kind.STACK)),
+    *(Route(f"/ui/{name}", _page_of(Kind(name))) for name in LISTS if name != Kind.STACK.value),
     Route("/ui/live/logs", _logs),
     Route("/ui/live/{kind}", _live),
 )

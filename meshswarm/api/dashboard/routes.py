@@ -8,7 +8,7 @@ from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import Scope
 
-from meshswarm.api.dashboard import acting, pages
+from meshswarm.api.dashboard import acting, log_search, pages
 from meshswarm.api.dashboard.rendering import HEADERS
 
 
@@ -27,6 +27,7 @@ class _Files(StaticFiles):
 
 ROUTES = (
     *pages.ROUTES,
+    *log_search.ROUTES,
     *acting.ROUTES,
     Mount("/ui/static", _Files(directory=Path(__file__).parent / "static")),
 )

@@ -67,6 +67,16 @@ VERBS: Mapping[str, Verb] = {
         "{service} is removed.",
         question="Remove {service}? Its tasks stop, and its volumes stay.",
     ),
+    "stack-rollback": Verb("stack rollback {stack} --to {to}", "{stack} returns to revision {to}."),
+    "stack-rollback-secrets": Verb(
+        "stack rollback {stack} --to {to} --yes", "{stack} returns to revision {to}."
+    ),
+    "stack-rm": Verb(
+        "stack rm {stack}",
+        "{stack} is removed.",
+        question="Remove {stack}? Its services and jobs stop. Its revisions, configs and secrets "
+        "are deleted, so no rollback can undo this. Its named volumes stay.",
+    ),
     "job-run": Verb("job run {job}", "{job} runs."),
     "job-pause": Verb("job pause {job}", "The schedule of {job} is paused.", waits=False),
     "job-resume": Verb("job resume {job}", "The schedule of {job} goes on.", waits=False),

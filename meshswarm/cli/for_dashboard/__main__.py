@@ -87,6 +87,17 @@ def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
 
             ask(options, partial(restore if verb == "restore" else take_over, name=name))
             return
+        case ["stack", "rollback", name, "--to", to, *flags]:
+            from meshswarm.cli.for_dashboard.ways_out import roll_back
+
+            work = partial(roll_back, stack=name, to=int(to), with_secrets="--yes" in flags)
+            ask(options, partial(work, tell=_send_notice))
+            return
+    if order["work"] == "logs":
+        from meshswarm.cli.for_dashboard.log_search import search
+
+        yield "found", ask(options, partial(search, order=order, tell=_send_notice))
+        return
     if order["work"] == "command":
         try:
             code = app(order["arguments"], "meshswarm", standalone_mode=False, obj=options)

@@ -1,6 +1,8 @@
 """Carry out the buttons whose commands connect twice, around a question, in one connection."""
 
 from meshswarm.actions.backups import restoring
+from meshswarm.actions.events import Tell
+from meshswarm.actions.stacks import rollback
 from meshswarm.actions.standby import takeovers
 from meshswarm.client import Client
 from meshswarm.control.explain.outages import outage_of
@@ -22,3 +24,9 @@ async def take_over(client: Client, name: str) -> None:
     """Let a standby take the volume over although its copy is old."""
     plan = await takeovers.plan_takeover(client, volume=name)
     await takeovers.take_over(client, plan=plan, wait_s=None)
+
+
+async def roll_back(client: Client, stack: str, to: int, tell: Tell, *, with_secrets: bool) -> None:
+    """Begin to return a stack to a revision."""
+    plan = await rollback.plan_rollback(client, stack, to, tell=tell)
+    await rollback.roll_back(client, plan, with_secrets=with_secrets, wait_s=None, tell=tell)

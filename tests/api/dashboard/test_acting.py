@@ -27,6 +27,7 @@ FIELDS = {
     "volume": "v",
     "service": "web",
     "job": "j",
+    "stack": "s",
     "node": "n1",
     "volumes": "v w",
     "replicas": "2",

@@ -80,6 +80,11 @@ def host_link(name: str) -> Link:
     return Link(name, f"/ui/hosts/{quote(name, safe='')}")
 
 
+def stack_link(name: str) -> Link:
+    """Return the link to a stack's page."""
+    return Link(name, f"/ui/stacks/{quote(name, safe='')}")
+
+
 def job_link(name: str) -> Link:
     """Return the link to a job's page."""
     return Link(name, f"/ui/jobs/{quote(name, safe='')}")

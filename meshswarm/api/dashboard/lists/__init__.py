@@ -1,0 +1,1 @@
+"""Describe the pages that consist of tables, which `templates/list.html` draws. Pure."""

@@ -1,0 +1,93 @@
+"""The pages of events, secrets and users, and the page on adding a node."""
+
+from meshswarm.api.dashboard.lists.page import (
+    ListPage,
+    Reading,
+    Row,
+    Section,
+    ago,
+    joined,
+    workload_link,
+)
+from meshswarm.api.dashboard.models.words import (
+    Link,
+    Part,
+    Sentence,
+    Tone,
+    counted,
+    host_link,
+    service_link,
+    stack_link,
+)
+from meshswarm.model.file import FileKind
+from meshswarm.model.member import MemberRole
+from meshswarm.reports.event_history import past
+from meshswarm.store.handlers.services import is_of_job
+
+
+def events_page(reading: Reading) -> ListPage:
+    """Return the page of the events that the state still describes, the latest first."""
+    view, rows = reading.view, []
+    for one in reversed(past(view)):
+        name: Part = one.name
+        if one.service and one.service in view.service_ids:
+            name = Link(one.name, service_link(one.service).address)
+        elif one.kind in ("node", "stack"):
+            name = host_link(one.name) if one.kind == "node" else stack_link(one.name)
+        rows.append(Row((name, ago(one.at_ms), one.kind, one.words)))
+    says = Sentence(Tone.OK, (f"The cluster remembers {counted(len(rows), 'event')}.",))
+    note = "The search narrows this list. `meshswarm cluster log` shows who changed what."
+    return ListPage([says], [Section("Events", ("Name", "When", "Kind", "Event"), rows, note)])
+
+
+def secrets_page(reading: Reading) -> ListPage:
+    """Return the page with the names of the secrets, and the services and jobs that use them."""
+    view = reading.view
+    specs = {one.spec.name: one.spec for one in view.services.values() if not is_of_job(view, one)}
+    specs |= {job.spec.name: job.spec.service for job in view.jobs.values()}
+    users: dict[str, list[Part]] = {}
+    for name, spec in sorted(specs.items()):
+        for secret in {use.source for use in spec.task.files if use.kind is FileKind.SECRET}:
+            users.setdefault(secret, []).append(workload_link(view, name))
+    rows = [
+        Row((name, joined(users.get(name, ["no service"])), ago(one.updated_at_ms)))
+        for name, one in sorted(view.secrets.items())
+    ]
+    has = f"The cluster has {counted(len(rows), 'secret')}."
+    note = "`meshswarm secret create NAME FILE` stores a secret."
+    section = Section("Secrets", ("Secret", "Used by", "Changed"), rows, note)
+    return ListPage([Sentence(Tone.OK, (has,), "No page shows a secret's value.")], [section])
+
+
+def users_page(reading: Reading) -> ListPage:
+    """Return the page of the clients whose keys are valid."""
+    rows = [
+        Row((one.name, one.access.role.value, ", ".join(one.access.stacks), ago(one.since_ms)))
+        for one in sorted(reading.view.members.values(), key=lambda one: one.name)
+        if one.role is MemberRole.CLIENT and not one.is_removed
+    ]
+    says = Sentence(Tone.OK, (f"{counted(len(rows), 'user has', 'users have')} a key.",))
+    note = (
+        "An admin adds a user with `meshswarm client add NAME --role deploy`, "
+        "and removes one with `meshswarm client revoke NAME`."
+    )
+    return ListPage([says], [Section("Users", ("User", "Role", "Limited to", "Added"), rows, note)])
+
+
+def add_node_page(_: Reading) -> ListPage:
+    """Return the page with the commands that add a node. It has no token, which is a secret."""
+    says = [
+        Sentence(Tone.OK, ("One line adds a node.",), "Run it on your own machine, as an admin."),
+        Sentence(Tone.OK, (), "The node becomes a worker, or a manager if you add `--manager`."),
+    ]
+    with_ssh = Section(
+        "With SSH",
+        note="This installs meshswarm and Docker on the host, and lets it join.",
+        text="meshswarm node add root@HOST --docker",
+    )
+    with_token = Section(
+        "Without SSH",
+        note="This prints a line with a secret token. Run that line on a host that has meshswarm.",
+        text="meshswarm cluster token create --uses 1 --expires 1h",
+    )
+    return ListPage(says, [with_ssh, with_token])
