@@ -148,7 +148,8 @@ class Membership:
         was_behind, self._state_at = self.is_behind, at
         if not members or (members is self._members and conf == self._conf and not was_behind):
             return False
-        if conf.voters and not any(one in members for one in (*self.founders, *conf.voters)):
+        has_ours = not conf.voters or any(one in members for one in (*self.founders, *conf.voters))
+        if not has_ours and any(one.role is MemberRole.MANAGER for one in members.values()):
             return False  # a restored log begins with the members of the original cluster
         for node_id in [one for one in self.moved if one in self._members]:
             is_same = (
