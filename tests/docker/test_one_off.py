@@ -52,3 +52,13 @@ async def test_a_one_off_that_can_write_a_volume_never_outlives_the_task(ground,
         assert 1 == len(ground.volumes())
         with pytest.raises(RuntimeFailure, match="needs a running task"):
             await runtime.pipe(T1, shell("true")).__aenter__()
+
+
+async def test_a_forwarded_port_may_listen_on_the_containers_loopback_only(ground):
+    serve = f"echo hello > /tmp/index.html; httpd -p 127.0.0.1:81 -h /tmp; touch /tmp/up; {SLEEP}"
+    async with ground.running() as runtime:
+        await started(runtime, ground.spec(serve))
+        await runtime.execute(T1, ("sh", "-c", "until [ -e /tmp/up ]; do sleep 0.1; done"), 30)
+        async with runtime.pipe(T1, PipeRequest(kind=PipeKind.CONNECT, port=81)) as pipe:
+            pipe.put(b"GET / HTTP/1.0\r\n\r\n")
+            assert (await read_of(pipe))["stdout"].endswith(b"hello\n")

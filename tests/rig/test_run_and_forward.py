@@ -22,7 +22,7 @@ from tools.rig.traffic import service
 
 pytestmark = [pytest.mark.engines, pytest.mark.long]
 
-SERVERS = "echo hello > /tmp/index.html; httpd -p 127.0.0.1:81 -h /tmp; httpd -p 80 -h /tmp; "
+SERVERS = "echo hello > /tmp/index.html; httpd -p 80 -h /tmp; "
 
 
 def are_wired(hosts):
@@ -113,16 +113,17 @@ def exchange(port, data):
 
 
 def test_forwarded_ports_carry_all_bytes_and_follow_a_new_task(shop):
-    with begun(shop, "port-forward", "db", ":7", ":81", ":9", "-o", "json") as process:
-        echo, inner, closed = (
-            json.loads(process.stdout.readline())["local_port"] for _ in range(3)
-        )
+    with begun(shop, "port-forward", "db", ":7", ":80", ":9", "-o", "json") as process:
+        echo, web, closed = (json.loads(process.stdout.readline())["local_port"] for _ in range(3))
         assert b"" == exchange(closed, b"")
         sent = [os.urandom(2_000_000) for _ in range(4)]
         with ThreadPoolExecutor() as pool:
             assert sent == list(pool.map(exchange, [echo] * 4, sent))
         shop.run("service", "restart", "shop_db")
-        assert exchange(inner, b"GET / HTTP/1.0\r\n\r\n").endswith(b"hello\n")
+        eventually(
+            lambda: "hello" in shop.dev.try_("exec", "db", "wget", "-qO-", "127.0.0.1").stdout
+        )
+        assert exchange(web, b"GET / HTTP/1.0\r\n\r\n").endswith(b"hello\n")
         with socket.create_connection(("127.0.0.1", echo)):
             process.send_signal(signal.SIGINT)
             assert 130 == process.wait(30)
@@ -134,19 +135,13 @@ def test_the_port_of_a_plain_process_is_forwarded(shop):
         assert "a" == ask("127.0.0.1", 8000, "who")["node"]
 
 
-def test_a_service_that_keeps_crashing_can_still_run_a_command(shop):
+def test_a_service_that_keeps_crashing_runs_a_command_unless_it_needs_secrets(shop):
     file = shop.hosts.folder / "broken.yml"
-    app = {
-        "image": IMAGE,
-        "command": ["false"],
-        "secrets": ["word"],
-        "deploy": {"restart_policy": {"delay": "5m"}},
-    }
-    file.write_text(
-        json.dumps(
-            {"name": "broken", "services": {"app": app}, "secrets": {"word": {"file": "word"}}}
-        )
-    )
+    app = {"image": IMAGE, "command": ["false"], "deploy": {"restart_policy": {"delay": "5m"}}}
+    services = {"app": app, "secretive": app | {"secrets": ["word"]}}
+    stack = {"name": "broken", "services": services, "secrets": {"word": {"file": "word"}}}
+    file.write_text(json.dumps(stack))
     shop.run("deploy", "-d", str(file))
-    eventually(lambda: "ready" in shop.run("ps", "broken_app"))
-    assert "sesame" == shop.run("run", "app", "cat", "/run/secrets/word").strip()
+    eventually(lambda: all("waits" in shop.run("ps", f"broken_{one}") for one in services))
+    assert "here" == shop.run("run", "app", "echo", "here").strip()
+    assert "no task of broken_secretive runs" in shop.dev.try_("run", "secretive", "true").stderr

@@ -67,7 +67,7 @@ def described(view: View, row: Restore) -> Iterator[str]:
     for part in row.parts:
         is_live = part.is_torn or (part.name in rebuilt and part.name not in sets_by_volume(view))
         torn = "; its files were saved while in use, and may not fit together" if is_live else ""
-        yield f"  {part.name} gets {size(part.size_bytes)}{torn}"
+        yield f"  {part.name}: {size(part.size_bytes)}{torn}"
     for name in row.empties:
         is_filled = row.imports and name in rebuilt
         why = "`restore` imports the dump" if is_filled else "the backup does not have it"
