@@ -1,4 +1,4 @@
-"""What reading a log costs: the peak memory of client and nodes, for a small and a large log.
+"""Measure the peak memory of client and nodes while they read a small and a large log.
 
     python3 tools/run.py bench logs [--megabytes 1 20 100]
 

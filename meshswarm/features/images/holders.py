@@ -28,7 +28,7 @@ Reach = Callable[[NodeId], Awaitable[NodeLink]]
 
 @frozen
 class Holders:
-    """What the nodes have answered."""
+    """The answers of the nodes."""
 
     names: Mapping[str, list[str]]
     """The names of the nodes that have the whole image, by its digest."""
