@@ -36,7 +36,7 @@ from tests.support.dev import eventually
 from tools.rig import s3
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.engines,  # CI installs restic for the tests with this marker
     pytest.mark.skipif(not shutil.which("restic"), reason="needs restic"),
 ]
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
