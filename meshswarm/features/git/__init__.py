@@ -1,0 +1,1 @@
+"""Follow git repositories: the leader deploys each stack that a new commit changes."""

@@ -1,0 +1,202 @@
+"""Define the git repositories that the cluster follows, and the stacks that come from them."""
+
+from collections.abc import Mapping
+from enum import Enum
+
+from attrs import Factory, field, frozen
+
+from meshswarm.ids import Version
+from meshswarm.model.access import Access, AccessRole
+
+SEALED_LOGIN = "git login"
+"""The name under which the logins of sources are sealed. No secret may have it."""
+
+CLIENT_PREFIX = "git@"
+"""With a source's name, the name under which the source acts. Users' names have no `@`."""
+
+POLL_S = 15.0
+
+
+@frozen(kw_only=True)
+class Commit:
+    """A commit. Its texts come from the repository, and nobody has verified the author."""
+
+    id: str = ""
+    author: str = ""
+    subject: str = ""
+    at_ms: int = 0
+
+    @property
+    def short(self) -> str:
+        """Return the beginning of the id, as people write it."""
+        return self.id[:7]
+
+
+@frozen(kw_only=True)
+class Login:
+    """How the leader and a git server recognise each other. The state has it only sealed."""
+
+    user: str = ""
+    token: str = field(default="", repr=False)
+    private_key: bytes = field(default=b"", repr=False)
+    known_hosts: str = ""
+    ca: bytes = b""
+    """The certificate of the authority for HTTPS, if it is not one of the host's."""
+
+
+@frozen(kw_only=True)
+class SealedLogin:
+    """A sealed `Login`, with its public parts."""
+
+    sealed: bytes = field(repr=False)
+    key_id: str
+    deploy_key: str = ""
+    """The public key for SSH, as a line of `authorized_keys`."""
+    host_keys: tuple[str, ...] = ()
+    """The fingerprints of the keys that the SSH server may have."""
+
+
+@frozen(kw_only=True)
+class Folder:
+    """The place of one stack in a repository."""
+
+    stack: str
+    path: str
+    """A folder or a Compose file, relative to the top of the repository; `.` for the top."""
+    is_named: bool = False
+    """Whether a user has chosen the stack's name. If not, the file may not give another name."""
+
+
+@frozen(kw_only=True)
+class SourceSpec:
+    """What a user says about a repository."""
+
+    name: str
+    url: str
+    branch: str = ""
+    """Empty for the branch that is the server's default at the first contact."""
+    folders: tuple[Folder, ...]
+    access: Access = Access(role=AccessRole.DEPLOY)
+    login: SealedLogin | None = None
+    poll_s: float = POLL_S
+    mends: bool = False
+    """Whether changes by hand are undone."""
+    build_on: str = ""
+    """The node that builds images; empty for one that the leader chooses."""
+
+
+@frozen(kw_only=True)
+class GitSource:
+    """A branch of a git repository that the cluster follows."""
+
+    spec: SourceSpec
+    id: str
+    """Differs from the id of any earlier source with this name."""
+    is_paused: bool = False
+    branch: str = ""
+    """The branch that is followed; empty until the server has named its default."""
+    commit: Commit = Commit()
+    """The newest commit that the leader has read."""
+    is_read: bool = False
+    """False until the leader has read the folders of the present spec."""
+    edition: int = 0
+    """The log index of the last change of spec or commit. Results of earlier polls are refused."""
+    asked: int = 0
+    """How often a user or a webhook has asked for a poll."""
+    answered: int = 0
+    """The value of `asked` at the start of the last poll that was recorded."""
+    trouble: str = ""
+    """Why the repository cannot be read; empty if it can."""
+    trouble_since_ms: int = 0
+    version: Version = Version(0)
+
+    @property
+    def name(self) -> str:
+        """Return the source's name."""
+        return self.spec.name
+
+    @property
+    def client(self) -> str:
+        """Return the name that the log and the revisions of stacks show for the source."""
+        return CLIENT_PREFIX + self.name
+
+
+class SyncOutcome(Enum):
+    """What has become of the last commit that changed a stack."""
+
+    PENDING = "pending"
+    """The leader reads, builds or checks the stack. No service has changed yet."""
+    DEPLOYING = "deploying"
+    SUCCEEDED = "succeeded"
+    REFUSED = "refused"
+    """The file, a build or a check has failed. No service has changed."""
+    FAILED = "failed"
+    """The rollout has failed, and there was no revision to return to."""
+    ROLLED_BACK = "rolled_back"
+    SUPERSEDED = "superseded"
+    """A change by hand came before the rollout had ended."""
+    MISSING = "missing"
+    """The commit has no Compose file at the stack's path. The stack stays as it is."""
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether the cluster still works on the commit."""
+        return self in (SyncOutcome.PENDING, SyncOutcome.DEPLOYING)
+
+    @property
+    def is_bad(self) -> bool:
+        """Return whether somebody must correct the repository."""
+        return not self.is_open and self not in (SyncOutcome.SUCCEEDED, SyncOutcome.SUPERSEDED)
+
+
+@frozen(kw_only=True)
+class Drift:
+    """A change by hand that makes a part of a stack differ from the repository."""
+
+    what: str
+    """Such as `removed` or `changed replicas, image`. It has no values, which may be secret."""
+    by: str
+    """The name of the client that changed the part last."""
+    at_ms: int
+
+
+@frozen(kw_only=True)
+class GitStack:
+    """A stack that follows a folder of a git repository."""
+
+    name: str
+    source: str
+    commit: Commit = Commit()
+    """The last commit that changed the stack. `outcome` and `reason` are about this commit."""
+    fingerprint: bytes = b""
+    """A keyed digest of all that a deploy of `commit` would send."""
+    attempt: int = 0
+    """The log index at which `commit` became due; 0 before the first one."""
+    outcome: SyncOutcome = SyncOutcome.PENDING
+    reason: str = ""
+    """Why the commit has not succeeded, in one or more lines."""
+    warnings: tuple[str, ...] = ()
+    since_ms: int = 0
+    """When the commit got this outcome."""
+    revision: int = 0
+    """The revision of the stack that the commit has made; 0 if it has made none."""
+    applied: Commit = Commit()
+    """The commit of the stack's latest revision; without an id after a deploy by hand."""
+    baseline: int = 0
+    """The revision against which drift is found: the source's last one, or the rollback from it."""
+    drift: Mapping[str, Drift] = Factory(dict)
+    """By the changed part, such as `service shop_web` or `stack shop`."""
+    unmended: str = ""
+    """Why the present drift cannot be undone."""
+    held_by: str = ""
+    """The client whose rollback holds until a commit changes the stack."""
+    version: Version = Version(0)
+
+
+@frozen(kw_only=True)
+class Reading:
+    """What a commit has in the folder of one stack."""
+
+    fingerprint: bytes
+    outcome: SyncOutcome = SyncOutcome.PENDING
+    reason: str = ""
