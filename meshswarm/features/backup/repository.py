@@ -11,7 +11,8 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.features.backup.decide.addresses import shown
 from meshswarm.features.backup.decide.snapshots import MARK, Snapshot, snapshot_of, tag_of
-from meshswarm.features.backup.restic import Restic, in_memory, output_of, parsed
+from meshswarm.features.backup.restic import Restic, output_of, parsed
+from meshswarm.formats.memory_files import in_memory
 from meshswarm.model.backup import Part
 from meshswarm.model.backup_messages import Opened
 

@@ -13,14 +13,14 @@ import signal
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
 
 from meshswarm.errors import Conflict, Corrupt, Denied, MeshswarmError, NotFound
 from meshswarm.features.backup.decide.addresses import kind_of, login_in, shown, ssh_target
-from meshswarm.formats.linux_calls import memfd_create
+from meshswarm.formats.memory_files import in_memory
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.backup_messages import Repository
 
@@ -318,12 +318,3 @@ def parsed(output: bytes) -> Any:
         return json.loads(output)
     except ValueError as error:
         raise Conflict(f"restic's answer is not valid JSON: {output[:100]!r}") from error
-
-
-@contextmanager
-def in_memory(content: bytes) -> Iterator[Path]:
-    """Yield a path at which this user's programs can read the content."""
-    with open(memfd_create("restic"), "wb", buffering=0) as file:
-        os.fchmod(file.fileno(), 0o600)
-        file.write(content)
-        yield Path(f"/proc/{os.getpid()}/fd/{file.fileno()}")

@@ -1,0 +1,172 @@
+"""Run a program with limits on its time, memory, files and output, and leave no process behind."""
+
+import asyncio
+import os
+import re
+import shutil
+import signal
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from subprocess import PIPE, Popen
+from typing import IO, TypeVar
+
+from meshswarm.errors import Invalid, Unavailable
+from meshswarm.formats.memory_files import in_memory
+
+STALL_S = 60.0
+"""How long a download may report no progress."""
+
+MAX_DOWNLOAD_BYTES = 512 << 20
+"""The limit for each file that a program writes. git stores a download as one file."""
+
+MAX_MEMORY_BYTES = 1 << 30
+MAX_OUTPUT_BYTES = 16 << 20
+KEPT_BYTES = 8 << 10
+"""How much of the end of the standard error is kept."""
+
+_PASSED_ON = re.compile(r"PATH|SSL_CERT_(FILE|DIR)|(?i:(https?|all|no)_proxy)")
+_SSH = "openssh-client (with dnf: openssh-clients)"
+_PACKAGES = {"git": "git", "ssh": _SSH, "ssh-keyscan": _SSH, "setpriv": "util-linux"}
+
+T = TypeVar("T")
+
+
+class Failed(Exception):
+    """A program has failed. The argument is the raw end of its standard error."""
+
+
+@contextmanager
+def explained(work: str) -> Iterator[None]:
+    """Raise `Unavailable` for a timeout or an error of the system. `work` follows "cannot"."""
+    try:
+        yield
+    except TimeoutError as error:
+        hint = "check that the server answers, and that the managers can reach it"
+        raise Unavailable(f"cannot {work}: {error}", hint=hint) from error
+    except OSError as error:
+        hint = "check the leader's disk and memory"
+        raise Unavailable(f"cannot {work}: {error.strerror}", hint=hint) from error
+
+
+def require(*programs: str) -> None:
+    """Raise `Unavailable` if one of the programs is not installed."""
+    for program in programs:
+        if shutil.which(program) is None:
+            raise Unavailable(
+                f"the program {program} is missing on the leader",
+                hint=f"install the package {_PACKAGES[program]} on every manager",
+            )
+
+
+async def in_thread(work: Callable[[], T], stop: Callable[[], None] = lambda: None) -> T:
+    """Return the result of blocking work. A cancelled call calls `stop`, and awaits the work's end.
+
+    The work gets a thread of its own, so that servers that hang cannot use up the loop's threads.
+    """
+    threads = ThreadPoolExecutor(1, "git")
+    done = asyncio.wrap_future(threads.submit(work))
+    threads.shutdown(wait=False)
+    try:
+        await asyncio.wait([done])
+    except asyncio.CancelledError:
+        stop()
+        while not done.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([done])
+        done.exception()  # a failure of stopped work is expected
+        raise
+    return done.result()
+
+
+def whole_output(output: IO[bytes]) -> bytes:
+    """Read to the end, or raise `Invalid` beyond `MAX_OUTPUT_BYTES`."""
+    if len(content := output.read(MAX_OUTPUT_BYTES + 1)) > MAX_OUTPUT_BYTES:
+        raise Invalid(f"the repository lists more than {MAX_OUTPUT_BYTES >> 20} MiB of names")
+    return content
+
+
+async def run(
+    words: Sequence[str],
+    variables: Mapping[str, str],
+    limit_s: float,
+    *,
+    given: bytes = b"",
+    read: Callable[[IO[bytes]], bytes] = whole_output,
+    has_progress: bool = False,
+) -> bytes:
+    """Run a program with `given` as its input, and return what `read` makes of its output.
+
+    `read` runs in a thread. Raises `Failed`, `TimeoutError`, `OSError` and the errors of `read`.
+    """
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + limit_s
+    errors, heard = b"", 0
+    process = _start(words, variables, limit_s, given)
+    assert process.stderr is not None
+    pipe = process.stderr.fileno()
+    timer = asyncio.timeout(min(STALL_S, limit_s) if has_progress else limit_s)
+
+    def listen() -> None:
+        nonlocal errors, heard
+        piece = os.read(pipe, 1 << 16)
+        errors, heard = (errors + piece)[-KEPT_BYTES:], heard + len(piece)
+        if not piece or heard > MAX_OUTPUT_BYTES:
+            loop.remove_reader(pipe)
+        elif has_progress and not timer.expired():
+            timer.reschedule(min(end_s, loop.time() + STALL_S))
+
+    with process:
+        try:
+            os.set_blocking(pipe, False)
+            loop.add_reader(pipe, listen)
+            async with timer:
+                output = await in_thread(partial(_follow, process, read), partial(_kill, process))
+        except TimeoutError:
+            if has_progress and timer.when() != end_s:
+                raise TimeoutError(f"it made no progress for {STALL_S:g} s") from None
+            raise TimeoutError(f"it took more than {limit_s:g} s") from None
+        finally:
+            loop.remove_reader(pipe)
+            _kill(process)
+        errors = (errors + (process.stderr.read() or b""))[-KEPT_BYTES:]
+    if code := process.returncode:
+        raise Failed(errors.decode(errors="replace") or f"{words[0]} ended with code {code}")
+    return output
+
+
+def _start(
+    words: Sequence[str], variables: Mapping[str, str], limit_s: float, given: bytes
+) -> "Popen[bytes]":
+    """Start the program below `timeout`, which ends the whole group if this process is killed."""
+    require(words[0], "setpriv")
+    passed_on = {name: text for name, text in os.environ.items() if _PASSED_ON.fullmatch(name)}
+    guard = f"setpriv --pdeathsig TERM timeout -k 2 {limit_s + 10:.0f} nice"
+    limits = f"prlimit --core=0 --fsize={MAX_DOWNLOAD_BYTES} --data={MAX_MEMORY_BYTES}"
+    with in_memory(given) as file, file.open("rb") as stdin:
+        return Popen(
+            [*guard.split(), *limits.split(), *words],
+            stdin=stdin,
+            stdout=PIPE,
+            stderr=PIPE,
+            cwd="/",
+            env={**passed_on, "HOME": os.devnull, "LC_ALL": "C", **variables},
+            start_new_session=True,
+        )
+
+
+def _follow(process: "Popen[bytes]", read: Callable[[IO[bytes]], bytes]) -> bytes:
+    assert process.stdout is not None
+    try:
+        return read(process.stdout)
+    except BaseException:
+        _kill(process)
+        raise
+    finally:  # the process is not reaped here, so that no other group can get its number
+        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+
+
+def _kill(process: "Popen[bytes]") -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)

@@ -1,0 +1,82 @@
+"""Put git's complaints into words that stay the same for as long as their cause lasts."""
+
+import re
+import signal
+from collections.abc import Sequence
+
+from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
+from meshswarm.features.git.program import bounded
+from meshswarm.formats.plain_text import plain_line
+
+QUOTED = 200
+SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
+REDIRECTED = re.compile(r"returned error: 30\d")
+
+_NOISE = re.compile(
+    r"(remote: )?(\w+ (objects|deltas):|Total \d)|(remote:)?\W*$|warning:|hint:|# |From "
+)
+_VARYING = re.compile(r"^(fatal|error): (unable to access '\S*': )?| after \d+ ms|tmp_\w+")
+_REFUSED = r"could not read (Username|Password)|Authentication failed|returned error: 40[13]"
+_ABSENT = (
+    r"(?i)repository ('\S*' )?not (found|exported)|does not appear to be a git repository"
+    r"|looking for could not be found|cannot find repository|no such repository"
+)
+_HINTS = {
+    REDIRECTED.pattern: "a token follows no redirect, so give the new URL to `meshswarm git add`",
+    "certificate": "if the server has an authority of its own, give its certificate with --ca-file",
+    "No space left": "check the leader's disk",
+}
+
+
+def printable(text: str) -> str:
+    """Return the beginning of the text as one printable line."""
+    return "".join(filter(str.isprintable, plain_line(text)))[:QUOTED]
+
+
+def quote(said: str) -> str:
+    """Return the first line that is not a report of progress."""
+    lines = (one for one in map(plain_line, said.splitlines()) if not _NOISE.match(one))
+    return printable(_VARYING.sub("", next(lines, "no reason was given")))
+
+
+def no_branch(url: str, branch: str) -> NotFound:
+    """Return the error for a missing branch. An empty name stands for the default branch."""
+    problem = f"has no branch {branch}" if branch else "is empty or has no default branch"
+    return NotFound(f"{url} {problem}", hint="push the branch, or name another one with --branch")
+
+
+def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
+    """Return the error for git's standard error. It leaves out the secrets in `hidden`."""
+    if "Host key verification failed" in said:
+        return Denied(
+            f"the SSH key of the server of {url} has changed or is unknown",
+            hint="if you trust the new key, give it to `meshswarm git add` with --host-key",
+        )
+    if "Permission denied (" in said:
+        return Denied(
+            f"{url} refuses the cluster's deploy key",
+            hint="add the key to the repository's deploy keys, with the right to read",
+        )
+    if re.search(_REFUSED, said):
+        return Denied(
+            f"{url} refuses access without a valid token",
+            hint="check the URL, and give a token that may read the repository with --token-file",
+        )
+    if found := re.search(r"(?m)^fatal: couldn't find remote ref refs/heads/(\S+)", said):
+        return no_branch(url, printable(found[1]))
+    if re.search(_ABSENT, said):
+        return NotFound(
+            f"there is no repository at {url}",
+            hint="check the URL; servers also hide a repository from a login that may not read it",
+        )
+    if f"died of signal {signal.SIGXFSZ:d}" in said:
+        limit = bounded.MAX_DOWNLOAD_BYTES >> 20
+        return Invalid(f"the download from {url} exceeds the limit of {limit} MiB", hint=SMALLER)
+    if re.search(r"(?m)^fatal: Out of memory", said):
+        limit = bounded.MAX_MEMORY_BYTES >> 20
+        return Invalid(f"git needs more than {limit} MiB of memory for {url}", hint=SMALLER)
+    for secret in hidden:
+        said = said.replace(secret, "...")
+    hints = (hint for pattern, hint in _HINTS.items() if re.search(pattern, said))
+    hint = next(hints, f"try `git ls-remote {url}` on the leader")
+    return Unavailable(f"cannot read {url}: {quote(said)}", hint=hint)
