@@ -5,6 +5,7 @@ import io
 import os
 import tarfile
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import IO
 
@@ -75,18 +76,29 @@ def pack(build: Build, text: str, into: IO[bytes], most_bytes: int | None = None
 def used_paths(build: Build, text: str) -> list[str]:
     """Return the paths of the context that the Dockerfile `text` reads. Raises `OSError`."""
     root, ignored, patterns = Path(build.folder).resolve(), _ignored(build), copied_by(text)
-    found = (one for pattern in patterns if pattern != "." for one in root.glob(pattern))
+    found = [one for pattern in patterns if pattern != "." for one in _matches(root, pattern)]
     # A builder follows a link that an instruction names, to any place in the context.
-    if "." in patterns or "**" in "".join(patterns) or any(one != one.resolve() for one in found):
+    if "." in patterns or "**" in "".join(patterns) or any(one.is_symlink() for one in found):
         return list(_paths(root, "", ignored))
     paths = set()
-    for one in (one for pattern in patterns for one in root.glob(pattern)):
+    for one in found:
         path = one.relative_to(root).as_posix()
         if path not in ignored:
             paths.add(path)
         if one.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
             paths.update(_paths(root, f"{path}/", ignored))
     return sorted(paths)
+
+
+def _matches(folder: Path, pattern: str) -> Iterator[Path]:
+    """Yield the matches of a pattern, and the links on its way. A link may leave the context."""
+    first, _, rest = pattern.partition("/")
+    for one in folder.iterdir():
+        if fnmatchcase(one.name, first):
+            if not rest or one.is_symlink():
+                yield one
+            elif one.is_dir() and os.access(one, os.R_OK):
+                yield from _matches(one, rest)
 
 
 def _path_of(build: Build) -> Path:
