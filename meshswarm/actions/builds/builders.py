@@ -9,6 +9,7 @@ from attrs import evolve
 
 from meshswarm.actions.builds import buildx, on_node
 from meshswarm.actions.builds.context import dockerfile_of, pack
+from meshswarm.actions.builds.users import platform_of
 from meshswarm.actions.events import Tell, ignore
 from meshswarm.actions.images.push import push_from_node, push_image
 from meshswarm.agent.disk_space import scratch_folder
@@ -120,11 +121,6 @@ class OnNode:
             nodes=nodes,
             tell=self._tell,
         )
-
-
-def platform_of(node: Node) -> str:
-    """Return the node's `OS/ARCHITECTURE`."""
-    return f"{node.description.os}/{node.description.arch}"
 
 
 async def _packed(

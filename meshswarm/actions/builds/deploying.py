@@ -1,32 +1,29 @@
 """Build a stack's images, hand them to the cluster, and pin them in the stack's spec."""
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from attrs import evolve
 
 from meshswarm.actions.builds import buildx
-from meshswarm.actions.builds.builders import OnClient, OnNode, platform_of
+from meshswarm.actions.builds.builders import OnClient, OnNode
 from meshswarm.actions.builds.choice import recorded_sources
 from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.on_node import builder_named
 from meshswarm.actions.builds.order import in_order, platform_for
+from meshswarm.actions.builds.users import nodes_for, pinned_stack, platform_of
 from meshswarm.actions.events import Tell, info, note
 from meshswarm.actions.images.look_alikes import unpinned_users
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
-from meshswarm.control.scheduling.filters import holds
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.client_engine import ClientEngine
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.model.image import familiar
-from meshswarm.model.node import Node
-from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.stack import StackSpec
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.view import View
 
@@ -38,10 +35,13 @@ async def build_and_push(
     wanted: Sequence[Build],
     node: str | None,
     tell: Tell,
+    *,
+    may_share: bool = True,
 ) -> Loaded:
     """Return the stack with the digests of the `wanted` images, built here or on `node`.
 
-    The cluster gets no image before all builds have succeeded.
+    The cluster gets no image before all builds have succeeded. Without `may_share`, all names hold
+    only for this stack.
     """
     spec, builds = loaded.spec, in_order(wanted, loaded.builds, dockerfile_of)
     for build in builds:
@@ -64,7 +64,7 @@ async def build_and_push(
         built: dict[str, tuple[str, list[NodeId] | None, str]] = {}
         for build in builds:
             sources = await recorded_sources(build, loaded.builds, tell)
-            nodes = _nodes_for(view, spec, build.recipe.names)
+            nodes = nodes_for(view, spec, build.recipe.names)
             platform = platform_for(build, set(map(platform_of, nodes)), builder.platform)
             image_id = await _built(builder, build, platform, tell)
             actual = f"{platform or builder.platform}/"
@@ -72,12 +72,12 @@ async def build_and_push(
             result = (image_id, fitting or None, sources)
             built |= dict.fromkeys(map(familiar, build.recipe.names), result)
         names = dict.fromkeys(familiar(name) for build in wanted for name in build.recipe.names)
-        shared = _shared_names(client, view, loaded)
+        shared = _shared_names(client, view, loaded) if may_share else ()
         digests = {
             name: (await builder.push(name, *built[name], is_shared=name in shared)).digest
             for name in names
         }
-    return evolve(loaded, spec=_pinned(spec, digests))
+    return evolve(loaded, spec=pinned_stack(spec, digests))
 
 
 def _shared_names(client: Client, view: View, loaded: Loaded) -> set[str]:
@@ -115,27 +115,3 @@ async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: 
         ) from error
     tell(info(f"built {names} in {seconds(time.monotonic() - began_s)}"))
     return image_id
-
-
-def _nodes_for(view: View, spec: StackSpec, names: Collection[str]) -> list[Node]:
-    """Return the nodes on which the constraints allow a task with one of these images."""
-    images = set(map(familiar, names))
-    services = (*spec.services, *(job.service for job in spec.jobs))
-    tasks = [one.task for one in services if familiar(one.task.image or "") in images]
-    return [
-        node
-        for node in view.nodes.values()
-        if RuntimeKind.DOCKER in node.description.runtimes
-        and any(all(holds(one, node) for one in task.constraints) for task in tasks)
-    ]
-
-
-def _pinned(spec: StackSpec, digests: Mapping[str, str]) -> StackSpec:
-    """Pin the digests, so that another user's push of the same name cannot come between."""
-
-    def pinned(service: ServiceSpec) -> ServiceSpec:
-        digest = digests.get(familiar(service.task.image or ""))
-        return evolve(service, task=service.task.pinned(digest)) if digest else service
-
-    jobs = tuple(evolve(job, service=pinned(job.service)) for job in spec.jobs)
-    return evolve(spec, services=tuple(map(pinned, spec.services)), jobs=jobs)

@@ -1,0 +1,139 @@
+"""Give a stack from a repository the images of its commit, and build those that are missing."""
+
+import hashlib
+from collections import deque
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.builds.order import platform_for
+from meshswarm.actions.builds.sources import sources_of
+from meshswarm.actions.builds.users import nodes_for, pinned_stack, platform_of
+from meshswarm.actions.events import Event, Notice, Tell
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.client import Client
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.images.holders import Holders, find_holders
+from meshswarm.formats.wording import listed
+from meshswarm.model import image as images
+from meshswarm.model.image import familiar
+from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups.images import engine_nodes, image_named
+from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
+from meshswarm.store.view import Table, View
+
+LAST_LINES = 20
+"""How many lines of output an error gets if the engine names no failing step."""
+
+_ENGINE_LOST = ("its Docker engine does not answer", "the Docker engine stopped ")
+"""How a node's errors begin if its engine went away, as it does before the host restarts."""
+
+
+async def with_current_images(
+    client: Client, loaded: Loaded, node: str | None, tell: Tell
+) -> Loaded:
+    """Return the stack with the digest of each built image. `node` builds those that are missing.
+
+    :raises Unavailable: if no node can build now, or the node was lost. A build that fails raises
+        another error, with the last lines of its output as details.
+    """
+    if not loaded.builds:
+        return loaded
+    view = await client.read(Table.NODES, Table.IMAGES, Table.MEMBERS)
+    holders, wanted = await find_holders(view, client.reach), []
+    for build in loaded.builds:
+        sources = await Calls("build sources", 1).run(sources_of, build, loaded.builds)
+        if digest := _built_before(view, holders, loaded.spec, build, sources):
+            digests = dict.fromkeys(map(familiar, build.recipe.names), digest)
+            loaded = evolve(loaded, spec=pinned_stack(loaded.spec, digests))
+        else:
+            wanted.append(build)
+    if not wanted:
+        return loaded
+    builder = view.find_node(node) if node else choose_builder(view, loaded.spec, wanted)
+    if builder not in engine_nodes(view):
+        message = f"{builder.name} cannot build: it is down, or no Docker engine answers there"
+        raise Unavailable(message, hint="meshswarm node ls")
+    return await _build(client, view, loaded, wanted, builder, tell)
+
+
+def _built_before(view: View, holders: Holders, spec: StackSpec, build: Build, sources: str) -> str:
+    """Return the digest of the latest usable image from these sources; empty if there is none.
+
+    The name may have moved on to the image of a commit that has been reverted since.
+    """
+    if any(image_named(view, name, spec.name) is None for name in build.recipe.names):
+        return ""
+    pushes = (
+        (one.pushed_at, image.digest)
+        for image in view.images.values()
+        for one in image.names
+        if (one.name, one.sources) == (familiar(build.image), sources)
+        and one.stack in ("", spec.name)
+        and _fits(view, spec, build, image.manifest.platform)
+        # A slow answer must not cause a build, since a new digest would replace tasks.
+        and (holders.names[image.digest] or not holders.is_complete)
+    )
+    return max(pushes, default=(0, ""))[1]
+
+
+def _fits(view: View, spec: StackSpec, build: Build, platform: str) -> bool:
+    """Return whether a node of this platform would build the image for its own platform."""
+    of_nodes = set(map(platform_of, nodes_for(view, spec, build.recipe.names)))
+    needed = platform_for(build, of_nodes, platform)
+    return not needed or images.platform_of(needed) in (platform, f"{platform.split('/')[0]}/")
+
+
+def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node:
+    """Return the node that builds for a stack. It is the same each time, so that its cache serves.
+
+    :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
+    """
+
+    def fitting(node: Node) -> int:
+        return sum(_fits(view, spec, build, platform_of(node)) for build in builds)
+
+    def rank(node: Node) -> tuple[int, bool, bytes]:
+        lot = hashlib.sha256(f"{spec.name} {node.id}".encode()).digest()
+        return fitting(node), node.availability is Availability.ACTIVE, lot
+
+    able = [
+        node
+        for node in engine_nodes(view)
+        if node.state is NodeState.READY and not node.description.low_disk
+        if fitting(node) and not is_earlier(node, WITH_TRANSFERS)
+    ]
+    if not able:
+        raise Unavailable(
+            f"no node can build {listed([one.image for one in builds])}: that needs a ready node "
+            "with Docker, free disk space and the image's platform",
+            hint="meshswarm node ls",
+        )
+    return max(able, key=rank)
+
+
+async def _build(
+    client: Client, view: View, loaded: Loaded, wanted: Sequence[Build], node: Node, tell: Tell
+) -> Loaded:
+    from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
+
+    lines = deque[str](maxlen=LAST_LINES)
+
+    def record(event: Event) -> None:
+        if isinstance(event, Notice):
+            lines.append(event.text)
+        tell(event)
+
+    try:
+        # Under a name for all stacks, other stacks would get the image of a commit that fails.
+        return await build_and_push(client, view, loaded, wanted, node.id, record, may_share=False)
+    except Unavailable:
+        raise
+    except MeshswarmError as error:
+        is_lost = str(error.__cause__).startswith(_ENGINE_LOST)
+        raise (Unavailable if is_lost else type(error))(
+            error.message, where=error.where, hint=error.hint, details=error.details or lines
+        ) from error

@@ -1,0 +1,186 @@
+"""Load a stack from the files of one commit.
+
+A repository is input from outside, and a manager reads it. So the stack gets neither files nor
+variables of that manager. Builds and large mounts read the disk later, so they are checked here.
+"""
+
+import os
+import posixpath
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path, PurePosixPath
+
+from attrs import evolve
+
+from meshswarm.actions.builds.context import dockerfile_of, used_paths
+from meshswarm.actions.builds.order import in_order
+from meshswarm.actions.git.repository_files import TOP, RepositoryFiles, shown
+from meshswarm.compose.convert.build_specs import Build
+from meshswarm.compose.convert.project_files import EntryKind
+from meshswarm.compose.diagnostics import MAX_TOLD, Report
+from meshswarm.compose.load import Loaded, load_project
+from meshswarm.compose.project import Asked, Project, find, variables_of
+from meshswarm.compose.source.assembly import Assembler, Read
+from meshswarm.compose.source.yaml_source import MAIN
+from meshswarm.compose.stack_name import stack_name
+from meshswarm.errors import Invalid, NotFound
+
+_UNSET = re.compile(r"(.* is not set); an empty string is used", re.DOTALL)
+_SET_IT = "give it a default, or commit it in `.env`, which SOPS may encrypt"
+
+
+def load_folder(
+    root: Path, path: str, stack: str, *, is_named: bool, identity: str
+) -> Loaded | None:
+    """Return the stack of a folder or Compose file below `root`; None if it has no such file.
+
+    `is_named` says that the user chose the name `stack`. `identity` opens the files of SOPS.
+
+    :raises Invalid: if the stack is wrong, or needs anything from outside the repository.
+    :raises Unavailable: if this host cannot run `sops`.
+    """
+    files = RepositoryFiles(root)
+
+    def clean(text: str) -> str:
+        return shown(text.replace(files.root, TOP))
+
+    try:
+        project = _project(files, posixpath.join(TOP, path))
+        if project is None:
+            return None
+        loaded = load_project(evolve(project, name=stack), files.read, files.look)
+        if not is_named:
+            _check_name(project, files.read, path, stack)
+        if faults := [*_unset_variables(loaded), *_needs_of_folder(loaded)]:
+            message = f"{project.files[0].shown} needs more than the repository has"
+            raise Invalid(message, details=faults[:MAX_TOLD])
+        warnings = (*_check_folders(files, loaded), *loaded.warnings)
+        builds = tuple(_on_disk(files, one) for one in loaded.builds if "@" not in one.image)
+        in_order(builds, builds, dockerfile_of)
+        directory = files.on_disk(loaded.directory)
+    except (Invalid, NotFound) as error:
+        raise Invalid(
+            clean(error.message),
+            where=error.where and clean(error.where),
+            hint=error.hint and clean(error.hint),
+            details=[clean(one) for one in error.details],
+        ) from error
+    except OSError as error:
+        raise Invalid(str(error.strerror or error), where=path) from error
+    except RecursionError as error:
+        raise Invalid("the folders are nested too deeply", where=path) from error
+    return evolve(loaded, builds=builds, directory=directory, warnings=tuple(map(shown, warnings)))
+
+
+def _project(files: RepositoryFiles, path: str) -> Project | None:
+    """Return the project as `deploy` finds it in its folder, without a search above that folder."""
+    is_folder = os.path.isdir(files.on_disk(path))
+    here = files.resolve(path if is_folder else posixpath.dirname(path))
+    empty = Project(files=(), directory=here, environment={"PWD": here})
+    report = Report(".env")
+    is_listed = is_folder and _lists_files(variables_of(empty, files.read, report).values)
+    named = here if is_folder else posixpath.join(here, posixpath.basename(path))
+    try:
+        asked = Asked(files=() if is_listed else (named,))
+        project = find(asked, here=here, environment={}, read=files.read)
+    except NotFound as error:
+        if is_listed:
+            raise Invalid(error.message, where=f"{here}/.env, COMPOSE_FILE") from error
+        if is_folder:
+            report.raise_faults()  # a broken `.env` may have named the file
+        return None
+    sources = tuple(evolve(one, shown=shown(one.path)) for one in project.files)
+    # Without links in the folder's path, `..` means the same to the loader and to the system.
+    return evolve(project, files=sources, directory=files.resolve(project.directory))
+
+
+def _lists_files(variables: Mapping[str, str]) -> bool:
+    separator = variables.get("COMPOSE_PATH_SEPARATOR") or ":"
+    return any(variables.get("COMPOSE_FILE", "").split(separator))
+
+
+def _check_name(project: Project, read: Read, path: str, stack: str) -> None:
+    """Refuse a project that gives itself another name than `stack`."""
+    report = Report(project.files[0].shown)
+    assembler = Assembler(report, read, project.directory)
+    parsed = tuple(assembler.parsed(one.data, one.path, MAIN) for one in project.files)
+    variables = variables_of(project, read, report)
+    name = stack_name(evolve(project, directory=f"/{stack}"), parsed, variables, report)
+    report.raise_faults()
+    if name != stack:
+        raise Invalid(
+            f"{report.file} names its stack {name:.80}, so {stack} would be a second copy "
+            "with empty volumes",
+            hint=f"choose the name: `meshswarm git add URL --path {name:.80}={path}`",
+        )
+
+
+def _unset_variables(loaded: Loaded) -> Iterator[str]:
+    for found in filter(None, map(_UNSET.fullmatch, loaded.warnings)):
+        yield f"{found[1]}; {_SET_IT}"
+    if len(loaded.warnings) > MAX_TOLD:
+        yield f"over {MAX_TOLD} warnings may hide an unset variable; `meshswarm plan` lists them"
+    for spec in (*loaded.spec.services, *(job.service for job in loaded.spec.jobs)):
+        for name in spec.task.unset_variables:
+            yield f"{spec.name}: the variable {name:.80} is not set; {_SET_IT}"
+
+
+def _needs_of_folder(loaded: Loaded) -> Iterator[str]:
+    """Yield an error for each part that has the path of the project, as `$PWD` gives it."""
+    mounted = {content.name for one in loaded.taken for content in one.contents}
+    parts: list[tuple[str, object]] = [
+        *((one.name, one) for one in loaded.spec.services),
+        *((one.name, one) for one in loaded.spec.jobs),
+        *((one.name, (one, one.data)) for one in loaded.files if one.name not in mounted),
+        *((one.where, (one.recipe, one.recipe.args, one.inline)) for one in loaded.builds),
+    ]
+    for name, value in parts:
+        if TOP in repr(value):
+            yield (
+                f"{name}: uses the path of the project's folder, which no node has; "
+                "mount files by a relative path under `volumes`, such as ./conf:/conf:ro"
+            )
+
+
+def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
+    """Check all entries of the mounted folders, and yield a warning for those that fill volumes."""
+    for source, use in {str(one.mount.source): one for one in loaded.folders}.items():
+        try:
+            entries = files.look(source, sys.maxsize)
+            files.check_fetched(source, (one.path for one in entries if one.leads_to))
+        except OSError as error:
+            raise Invalid(str(error), where=f"{use.service}, volumes") from error
+        is_volume = any(
+            one.is_written and (one.path == use.path or use.path.startswith(f"{one.path}/"))
+            for one in loaded.folders
+        )
+        # Git keeps no empty folders, so people put files such as `.gitkeep` into them.
+        names = (posixpath.basename(one.path) for one in entries if one.kind is EntryKind.FILE)
+        if is_volume and any(not name.startswith((".git", ".keep")) for name in names):
+            yield (
+                f"commits that change `{source}` do not reach {use.service}: a folder that a "
+                "service may write only fills a new volume. Write `:ro` behind the mount if the "
+                "service only reads it"
+            )
+
+
+def _on_disk(files: RepositoryFiles, build: Build) -> Build:
+    """Return the build with the real place of its context, after a check of all that it reads."""
+    hint = "or build the image elsewhere, and name it under `image` in place of `build`"
+    if not build.folder:
+        message = "the context of the build is not in the repository"
+        raise Invalid(message, where=build.where, hint=f"commit its files, {hint}")
+    if build.needs_buildx:
+        message = f"nodes cannot build with {', '.join(build.needs_buildx)}"
+        raise Invalid(message, where=build.where, hint=f"remove that, {hint}")
+    try:
+        dockerfile = PurePosixPath(files.resolve(build.folder), build.recipe.dockerfile)
+        for one in (dockerfile, dockerfile.parent / "dockerfile", f"{build.folder}/"):
+            files.resolve(str(one))
+            files.resolve(f"{one}.dockerignore")
+        placed = evolve(build, folder=files.on_disk(build.folder))
+        files.check_fetched(build.folder, used_paths(placed, dockerfile_of(placed)))
+    except OSError as error:
+        raise Invalid(str(error.strerror or error), where=build.where) from error
+    return placed
