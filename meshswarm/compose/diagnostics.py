@@ -142,6 +142,12 @@ class Report:
         return [(file, one) for file, found in self._faults.items() for one in sorted(found)]
 
     @property
+    def lines(self) -> list[int]:
+        """Return the numbers of the lines with an error or a warning, in ascending order."""
+        groups = (*self._faults.values(), *self._warnings.values())
+        return sorted({one.line for group in groups for one in group})
+
+    @property
     def warnings(self) -> tuple[str, ...]:
         """Return a line for each kind of warning, in the order in which they were reported."""
         lines = tuple(

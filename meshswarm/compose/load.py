@@ -32,7 +32,7 @@ from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.project import Project, SourceFile, variables_of
 from meshswarm.compose.source import older_forms, yaml_source
 from meshswarm.compose.source.assembly import Assembler, Read
-from meshswarm.compose.source.interpolate import Variables, is_clean
+from meshswarm.compose.source.interpolate import Decrypt, Variables, is_clean
 from meshswarm.compose.source.yaml_source import MAIN, Origin
 from meshswarm.model.stack import StackSpec
 
@@ -90,18 +90,21 @@ def load(
     return load_project(project, read)
 
 
-def load_project(project: Project, read: Read, look: Look | None = None) -> Loaded:
+def load_project(
+    project: Project, read: Read, look: Look | None = None, decrypt: Decrypt | None = None
+) -> Loaded:
     """Return the stack that a project's files describe together.
 
     The name of the stack is that of the project, or COMPOSE_PROJECT_NAME, or the last `name:` in
     the files, or that of the directory. `read` returns other files by their absolute path, or None
     for missing ones. With `look`, which lists a path, the project's files that services mount
     read-only are sent with the stack. Without it the nodes must have them at the same paths.
+    `decrypt` opens the SOPS files that secrets need. Without it, such secrets are errors.
 
     :raises Invalid: with one detail for each kind of error: `FILE:LINE, ...: PATH: MESSAGE`.
     """
     report = Report(project.files[0].shown)
-    root, session = resolved(project, read, report)
+    root, session = resolved(project, read, report, decrypt)
     made: Loaded | None = None
     if root is not None:
         cursor = Cursor(node=root, line=root.line, path="", pattern="", session=session)
@@ -112,7 +115,7 @@ def load_project(project: Project, read: Read, look: Look | None = None) -> Load
 
 
 def resolved(
-    project: Project, read: Read, report: Report
+    project: Project, read: Read, report: Report, decrypt: Decrypt | None = None
 ) -> tuple[yaml_source.Mapping | None, Session]:
     """Return all files as one tree, and the session with which its values are read.
 
@@ -120,7 +123,7 @@ def resolved(
     """
     if not is_clean(project.directory):
         report.fault(0, "", "the name of its directory is not valid UTF-8")
-    variables = variables_of(project, read, report)
+    variables = variables_of(project, read, report, decrypt)
     assembler = Assembler(report, read, project.directory)
     files = tuple(
         assembler.parsed(one.data, one.path, Origin(one.shown) if number else MAIN)
@@ -128,7 +131,7 @@ def resolved(
     )
     name = stack_name.stack_name(project, files, variables, report)
     values = {**variables.values, "COMPOSE_PROJECT_NAME": name}
-    variables = Variables(values, variables.budget)
+    variables = Variables(values, variables.budget, decrypt)
     root = None
     if all(file.roots for file in files):
         root = assembler.assembled(files, variables)

@@ -7,15 +7,18 @@ from attrs import frozen
 
 from meshswarm.compose.default_names import NAMES, OVERRIDES
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.source import dotenv
+from meshswarm.compose.source import encrypted_variables
 from meshswarm.compose.source.assembly import Read
-from meshswarm.compose.source.interpolate import Budget, Variables
+from meshswarm.compose.source.interpolate import Budget, Decrypt, Encrypted, Variables
 from meshswarm.errors import Invalid, NotFound
 
 STANDARD_INPUT = "-"
 
 ENV_FILES = "COMPOSE_ENV_FILES"
 """The variable with the files that replace `.env`, separated by commas."""
+
+_SETTINGS = ("COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR", "COMPOSE_PROFILES", "COMPOSE_PROJECT_NAME")
+"""The variables that choose the stack. Commands must be able to read them without a key."""
 
 
 @frozen(kw_only=True)
@@ -88,9 +91,11 @@ def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read)
     )
 
 
-def variables_of(project: Project, read: Read, report: Report) -> Variables:
+def variables_of(
+    project: Project, read: Read, report: Report, decrypt: Decrypt | None = None
+) -> Variables:
     """Return the variables of the process, and those of `.env` that the process does not have."""
-    outer = Variables(project.environment, Budget())
+    outer = Variables(project.environment, Budget(), decrypt)
     found: dict[str, str] = {}
     for path in project.env_files or (posixpath.join(project.directory, ".env"),):
         shown = posixpath.relpath(path, project.directory)
@@ -105,8 +110,14 @@ def variables_of(project: Project, read: Read, report: Report) -> Variables:
             if project.env_files:
                 report.fault(0, "", "there is no such file", file=shown)
             continue
-        found |= dotenv.parse(data, report, file=shown, outer=outer, before=found)
-    return Variables({**found, **project.environment}, outer.budget)
+        found |= encrypted_variables.parse(data, report, file=shown, outer=outer, before=found)
+    values = {**found, **project.environment}
+    for name in _SETTINGS:
+        if isinstance(value := values.get(name), Encrypted):
+            message = f"{name} must not be encrypted; use `sops --unencrypted-regex ^COMPOSE_`"
+            report.fault(0, "", message, file=value.file)
+            del values[name]
+    return Variables(values, outer.budget, decrypt)
 
 
 def _absolute(here: str, path: str) -> str:

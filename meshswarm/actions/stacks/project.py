@@ -7,7 +7,8 @@ from pathlib import Path
 
 from meshswarm.actions.events import Tell, ignore, warn
 from meshswarm.actions.stacks.project_files import look
-from meshswarm.compose.load import Loaded, load_project
+from meshswarm.actions.stacks.sops import load_opened
+from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find
 
 MAX_READ_BYTES = 16 << 20
@@ -38,9 +39,12 @@ def find_project(
 def load(project: Project, tell: Tell = ignore) -> Loaded:
     """Return the content of the project, and report its warnings.
 
+    Encrypted secrets are opened with the user's own keys.
+
+    :raises Unavailable: if that needs the program `sops`, and it is missing.
     :raises Invalid: with a detail for each error.
     """
-    loaded = load_project(project, read, look)
+    loaded = load_opened(project, read, look, None)
     warn(tell, map(str, loaded.warnings))
     return loaded
 

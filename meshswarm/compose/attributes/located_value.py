@@ -68,6 +68,14 @@ class Cursor:
         """Report why the value here is wrong, or why it cannot be run."""
         (self.cannot_run if isinstance(error, NotRunnable) else self.fault)(str(error))
 
+    def variable(self, name: str) -> str | None:
+        """Return the value of a variable; None if it is unset, or after reporting an error here."""
+        try:
+            return self.session.variables.get(name)
+        except Unfit as error:
+            self.fault(str(error))
+            return None
+
     def warn(self, message: str) -> None:
         """Report something at this place that the author should know."""
         self.session.report.warn(self.line, self.path, message, file=self.node.origin.file)

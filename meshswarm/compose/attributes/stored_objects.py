@@ -136,6 +136,8 @@ CONFIG: Rows = (
 SECRET: Rows = (
     *DEFINITION,
     yes("content", files.secret_content, "The content itself; Compose has no such key"),
+    yes("x-meshswarm", value_types.section, "Settings that Compose does not have"),
+    yes("x-meshswarm.decrypt", value_types.flag, "false: a SOPS `file` is sent as it is (true)"),
     *refused("driver", "the cluster itself keeps it; remove it", shape=text),
     *refused("driver_opts", "the cluster itself keeps it; remove it", shape=value_types.options),
 )

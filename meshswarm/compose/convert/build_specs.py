@@ -93,8 +93,8 @@ def _build(key: str, service: Section, image: str, secrets: Mapping[str, Section
 
 
 def _recipe(how: Section, image: str, remote: str, platform: str) -> Recipe:
-    variables = how.cursor.session.variables
-    args = {k: variables.get(k) if v is None else v for k, v in how.get("args", {}).items()}
+    place = how.at("args")
+    args = {k: place.variable(k) if v is None else v for k, v in how.get("args", {}).items()}
     return Recipe(
         names=tuple(dict.fromkeys((image, *how.get("tags", ())))),
         remote=remote,
@@ -151,7 +151,7 @@ def _secret(use: Section | str, secrets: Mapping[str, Section]) -> BuildSecret:
     if defined is None:  # `check_secrets` has reported it
         return BuildSecret(id=name)
     variable = defined.get("environment")
-    value = defined.cursor.session.variables.get(variable) if variable else defined.get("content")
+    value = defined.at("environment").variable(variable) if variable else defined.get("content")
     return BuildSecret(id=name, file=defined.get("file"), value=value)
 
 

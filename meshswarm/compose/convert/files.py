@@ -8,6 +8,7 @@ cluster together with the stack.
 import posixpath
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 
 from attrs import field, frozen
 
@@ -17,7 +18,8 @@ from meshswarm.compose.attributes.value_types import applied, section, text
 from meshswarm.compose.convert import image_builds
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source.assembly import Read
-from meshswarm.formats import file_templates
+from meshswarm.compose.source.interpolate import Decrypt, Encrypted
+from meshswarm.formats import file_templates, sops_files
 from meshswarm.model.file import TEMPLATING, FileKind, FileUse, Reload
 from meshswarm.model.service import RuntimeKind
 
@@ -139,11 +141,8 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
             )
         given = [source for source in _SOURCES if source in defined.places]
         if is_external:
-            for other in (*given, *(k for k in ("labels",) if k in defined.places)):
-                if other != "external":
-                    defined.at(other).cannot_run(
-                        "an external one is not made here; remove this key"
-                    )
+            for other in sorted(defined.places.keys() & {*given, "labels"} - {"external"}):
+                defined.at(other).cannot_run("an external one is not made here; remove this key")
             continue
         given = [source for source in given if source != "external"]
         if len(given) != 1:
@@ -151,12 +150,14 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
             what = "needs" if not given else "has more than one, and needs just one, of"
             defined.cursor.fault(f"{what} {which}, or external: true")
             continue
+        if key in of_builds:
+            _check_for_build(defined, read)
         if key not in used and key in of_builds:
             continue  # only the client needs it
         if key not in used and _is_missing(defined, given[0], read):
             defined.at(given[0]).warn(f"no service uses the {kind.value} `{key}`: it is left out")
             continue
-        data = _content(defined, given[0], read)
+        data = _content(kind, defined, given[0], read)
         if data is not None and len(data) > MAX_BYTES[kind]:
             defined.at(given[0]).cannot_run(
                 f"has {len(data)} bytes; a {kind.value} has at most {MAX_BYTES[kind]}"
@@ -199,7 +200,7 @@ def _is_missing(defined: Section, source: str, read: Read) -> bool:
         return True
 
 
-def _content(defined: Section, source: str, read: Read) -> bytes | None:
+def _content(kind: FileKind, defined: Section, source: str, read: Read) -> bytes | None:
     """Return the defined content, or None after reporting why it cannot be read."""
     value, place = defined.get(source), defined.at(source)
     if value is None:
@@ -208,14 +209,64 @@ def _content(defined: Section, source: str, read: Read) -> bytes | None:
         case "content":
             return str(value).encode()
         case "environment":
-            found = place.session.variables.get(value)
+            found = place.session.variables.values.get(value)
+            if isinstance(found, Encrypted) and kind is FileKind.SECRET:
+                decrypt = _decrypter(place)
+                if decrypt is None:
+                    return None
+                found = found.opened(decrypt).get(value)
+            elif found is not None and place.variable(value) is None:
+                return None
             if found is None:
                 place.cannot_run(
                     f"the variable {value} is not set; set it in the environment or in `.env`"
                 )
             return None if found is None else found.encode()
         case _:
-            return _read(place, value, read)
+            data = _read(place, value, read)
+            return data and _opened(kind, defined, data)
+
+
+def _opened(kind: FileKind, defined: Section, data: bytes) -> bytes | None:
+    """Return the plain content of a secret's SOPS file, and any other file as it is."""
+    place = defined.at("file")
+    if not _is_to_open(defined, data):
+        return data
+    shown = posixpath.relpath(defined.get("file"), place.session.directory)
+    if kind is FileKind.CONFIG:
+        warn_of_ciphertext(place, shown, data)
+        return data
+    decrypt = _decrypter(place)
+    return decrypt(shown, data) if decrypt else None
+
+
+def _is_to_open(defined: Section, data: bytes) -> bool:
+    own: Section | None = defined.get("x-meshswarm")
+    return sops_files.is_encrypted(data) and (own is None or own.get("decrypt", True))
+
+
+def _decrypter(place: Cursor) -> Decrypt | None:
+    """Return the function that opens SOPS files. A stack that is only printed needs none."""
+    decrypt = place.session.variables.decrypt
+    if decrypt is None and place.session.report.is_for_run:
+        place.fault("is encrypted with SOPS; use `meshswarm deploy` in the project's folder")
+    return decrypt
+
+
+def _check_for_build(defined: Section, read: Read) -> None:
+    """Refuse a SOPS file as the secret of a build, which reads the file from the disk."""
+    with suppress(OSError):  # the build reports a file that it cannot read
+        if (path := defined.get("file")) and _is_to_open(defined, read(path) or b""):
+            defined.at("file").cannot_run(
+                "a SOPS file is not opened for a build; write `environment: NAME` and deploy under "
+                "`sops exec-env`, or send the file as it is with `x-meshswarm: {decrypt: false}`"
+            )
+
+
+def warn_of_ciphertext(place: Cursor, shown: str, data: bytes) -> None:
+    """Warn if a config or mounted file is a SOPS file."""
+    if sops_files.format_of(data) is not None:
+        place.warn(f"`{shown}` stays encrypted; a SOPS file is opened only as a secret's `file`")
 
 
 def _read(place: Cursor, path: str, read: Read) -> bytes | None:

@@ -20,7 +20,7 @@ from enum import Enum
 from attrs import evolve, field, frozen
 
 from meshswarm.compose.attributes.located_value import Cursor, Section
-from meshswarm.compose.convert.files import MAX_BYTES, Content
+from meshswarm.compose.convert.files import MAX_BYTES, Content, warn_of_ciphertext
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source.assembly import Read
@@ -162,7 +162,9 @@ class FilePacker:
         if key not in self._taken:
             self._taken[key] = None
             try:
-                self._taken[key] = self._packed(source, is_seed=is_seed, is_optional=is_optional)
+                self._taken[key] = self._packed(
+                    source, place, is_seed=is_seed, is_optional=is_optional
+                )
             except (Unfit, OSError) as error:
                 place.fault(f"`{self.path_of(source)}` {error}")
         return self._taken[key]
@@ -178,9 +180,9 @@ class FilePacker:
         """Return the name of the volume that replaces a folder that services may write."""
         return self._name(source)
 
-    def _packed(self, source: str, *, is_seed: bool, is_optional: bool) -> Taken:
+    def _packed(self, source: str, place: Cursor, *, is_seed: bool, is_optional: bool) -> Taken:
         try:
-            return self._read_whole(source, is_seed=is_seed, is_optional=is_optional)
+            return self._read_whole(source, place, is_seed=is_seed, is_optional=is_optional)
         except PermissionError:
             if not is_seed:
                 raise
@@ -191,7 +193,7 @@ class FilePacker:
         form = FileForm.FOLDER if is_folder else FileForm.WHOLE
         return Taken(path=self.path_of(source), files=None, size=0, contents=(), form=form)
 
-    def _read_whole(self, source: str, *, is_seed: bool, is_optional: bool) -> Taken:
+    def _read_whole(self, source: str, place: Cursor, *, is_seed: bool, is_optional: bool) -> Taken:
         entries = self._look(source, MAX_ENTRIES + 1)
         if not entries and is_optional:
             entries = (Entry(kind=EntryKind.FOLDER),)
@@ -207,13 +209,16 @@ class FilePacker:
         self._left -= size
         files = [one for one in entries if one.kind is EntryKind.FILE]
         contents = {one.path: self._content(source, one) for one in files}
+        shown = self.path_of(source)
+        for path, content in contents.items():
+            warn_of_ciphertext(place, f"{shown}/{path}" if path else shown, content)
         data, form = contents.get("", b""), FileForm.WHOLE
         if is_seed:
             data, form = archive_of(entries, contents, is_seed=True), FileForm.SEED
         elif is_folder:
             data, form = archive_of(entries[1:], contents), FileForm.FOLDER
         return Taken(
-            path=self.path_of(source),
+            path=shown,
             files=len(files) if is_folder else None,
             size=sum(map(len, contents.values())),
             contents=self._pieces(source, data, ".seed" if is_seed else ""),

@@ -35,7 +35,7 @@ from meshswarm.compose.convert.standby import standby_of
 from meshswarm.compose.convert.update_order import with_usual_order
 from meshswarm.compose.convert.written_paths import with_made_paths
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.compose.source import dotenv
+from meshswarm.compose.source import dotenv, encrypted_variables
 from meshswarm.compose.source.assembly import Read
 from meshswarm.model.file import FileKind
 from meshswarm.model.job import JobSpec
@@ -332,22 +332,13 @@ def _environment(stack: _Stack, section: Section) -> dict[str, str]:
         found |= _from_file(stack, file, before=found)
     for name, value in section.get("environment", {}).items():
         if value is None:
-            value = _from_outside(section, name)
+            value = section.at("environment").variable(name)
         if value is None:
             # As in Compose, a name without a value unsets the variable, even if a file sets it.
             found.pop(name, None)
         else:
             found[name] = value
     return found
-
-
-def _from_outside(section: Section, name: str) -> str | None:
-    place = section.at("environment")
-    try:
-        return place.session.variables.get(name)
-    except Unfit as error:
-        place.fault(str(error))
-        return None
 
 
 def _from_file(
@@ -364,6 +355,12 @@ def _from_file(
     if data is None:
         if file.required:
             cursor.fault(f"there is no file `{shown}`; make it, or write `required: false`")
+        return {}
+    if encrypted_variables.has_encrypted(data):
+        cursor.fault(
+            f"`{shown}` is encrypted, and its values would be readable here; give the service a "
+            f"secret with `file: {shown}`, or one with `environment: NAME` for a variable of `.env`"
+        )
         return {}
     if file.is_raw:
         return dotenv.parse_raw(data, session.report, file=shown, outer=session.variables)

@@ -12,9 +12,9 @@ from typing import Any
 from attrs import evolve, frozen
 
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.source import dotenv, merging, yaml_source
+from meshswarm.compose.source import encrypted_variables, merging, yaml_source
 from meshswarm.compose.source.expansion import expanded
-from meshswarm.compose.source.interpolate import Variables
+from meshswarm.compose.source.interpolate import Encrypted, Variables
 from meshswarm.compose.source.yaml_source import Entry, Node, Origin
 
 Read = Callable[[str], bytes | None]
@@ -210,8 +210,10 @@ class Assembler:
                 raise self._stop(item, message, "include") from error
             if data is None and named:
                 raise self._stop(item, f"there is no file `{path}`", "include")
-            found |= dotenv.parse(data or b"", self._report, file=shown, outer=outer, before=found)
-        return Variables({**found, **outer.values}, outer.budget)
+            found |= encrypted_variables.parse(
+                data or b"", self._report, file=shown, outer=outer, before=found
+            )
+        return Variables({**found, **outer.values}, outer.budget, outer.decrypt)
 
     def _paths(self, item: Node, key: str) -> list[str]:
         """Return the paths under a key of an `include` entry. A plain string is the `path`."""
@@ -355,12 +357,18 @@ def _entry(mapping: yaml_source.Mapping, key: str) -> Entry:
 def _given(environment: Node, variables: Variables) -> Node:
     """Return a service's environment. Names without a value get the value from `variables`."""
     values: Mapping[Any, str] = variables.values
+
+    def filled(node: yaml_source.Scalar, name: Any, start: str = "") -> Node:
+        value = values[name]
+        error = value.refusal(name) if isinstance(value, Encrypted) else node.error
+        return evolve(node, value=start + value, error=error)
+
     match environment:
         case yaml_source.Mapping(entries=entries):
             return _of(
                 environment,
                 tuple(
-                    evolve(entry, value=evolve(entry.value, value=values[entry.key]))
+                    evolve(entry, value=filled(entry.value, entry.key))
                     if isinstance(entry.value, yaml_source.Scalar)
                     and entry.value.value is None
                     and entry.key in values
@@ -372,7 +380,7 @@ def _given(environment: Node, variables: Variables) -> Node:
             return evolve(
                 environment,
                 items=tuple(
-                    evolve(item, value=f"{item.value}={values[item.value]}")
+                    filled(item, item.value, f"{item.value}=")
                     if isinstance(item, yaml_source.Scalar) and item.value in values
                     else item
                     for item in items

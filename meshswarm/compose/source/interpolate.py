@@ -1,7 +1,7 @@
 """Replace variables in values, as Compose does: `$$ $X ${X}` and `:- - :? ? :+ +`, nested."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from meshswarm.compose.diagnostics import Unfit
 
@@ -15,6 +15,33 @@ Nested variables can multiply each other.
 """
 
 _NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*")
+
+Decrypt = Callable[[str, bytes], bytes]
+"""Returns the plain content of a SOPS file, given its name for errors and its data."""
+
+
+class Encrypted(str):
+    """Stands for the value of a variable that SOPS has encrypted. Its text is not the value."""
+
+    __slots__ = ("file", "opened")
+
+    file: str
+    opened: Callable[[Decrypt], Mapping[str, str]]
+    """Returns the plain variables of the file."""
+
+    @classmethod
+    def of(cls, file: str, opened: Callable[[Decrypt], Mapping[str, str]]) -> "Encrypted":
+        """Return a stand-in for a variable of this file."""
+        made = cls("(encrypted)")
+        made.file, made.opened = file, opened
+        return made
+
+    def refusal(self, name: str) -> str:
+        """Return the error for a use of the variable outside a secret."""
+        return (
+            f"{name} is encrypted in `{self.file}`, and would be readable here; give the service a "
+            f"secret with `environment: {name}`, or leave the variable unencrypted"
+        )
 
 
 class Budget:
@@ -33,14 +60,19 @@ class Budget:
 class Variables:
     """Variables with their values, and the unset ones that were used."""
 
-    def __init__(self, values: Mapping[str, str], budget: Budget) -> None:
+    def __init__(
+        self, values: Mapping[str, str], budget: Budget, decrypt: Decrypt | None = None
+    ) -> None:
         self.values = values
         self.budget = budget
+        self.decrypt = decrypt
         self._unset: dict[str, None] = {}
 
     def get(self, name: str) -> str | None:
-        """Return the value of the variable; raises `Unfit` if no container could have it."""
+        """Return the value of the variable; raises `Unfit` if no spec may have it."""
         value = self.values.get(name)
+        if isinstance(value, Encrypted):
+            raise Unfit(value.refusal(name))
         if value is not None and not is_clean(value):
             raise Unfit(f"the value of the variable {name} is not valid UTF-8")
         return value
