@@ -120,7 +120,7 @@ class _Sops:
 
 
 def _for_cluster(file: str, data: bytes, format: str, identity: str) -> bytes:
-    from meshswarm.formats.age_keys import recipient_of, seed_of  # libsodium is slow to import
+    from meshswarm.formats.age_keys import recipient_of, seed_of  # OpenSSL is slow to import
 
     recipient = recipient_of(seed_of(identity))
     try:
