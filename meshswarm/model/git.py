@@ -186,8 +186,8 @@ class GitStack:
     """The revision against which drift is found: the source's last one, or the rollback from it."""
     drift: Mapping[str, Drift] = Factory(dict)
     """By the changed part, such as `service shop_web` or `stack shop`."""
-    unmended: str = ""
-    """Why the present drift cannot be undone."""
+    mending: str = ""
+    """The clients whose changes the attempt undoes; empty if a commit has caused the attempt."""
     held_by: str = ""
     """The client whose rollback holds until a commit changes the stack."""
     version: Version = Version(0)

@@ -7,6 +7,7 @@ from attrs import Factory, frozen
 
 from meshswarm.ids import Version
 from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.git import Commit
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.stack import StackSpec
 
@@ -65,6 +66,8 @@ class StackRevision:
     """The stack with the digests of its images, and the versions of its services' files."""
     files: tuple[RevisionFile, ...] = ()
     note: RevisionNote = RevisionNote()
+    origin: Commit = Commit()
+    """The commit that a git source has deployed, or to which a rollback has returned."""
     by: str = ""
     """The name of the client's key; empty for a rollback that the cluster began."""
     created_at_ms: int

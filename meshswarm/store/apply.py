@@ -15,6 +15,7 @@ from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, Term
 from meshswarm.store.command_registry import REGISTRY, Result
 from meshswarm.store.commands import Batch, Command, Group, Simple, decode_command
+from meshswarm.store.handlers.git.tracking import track_stacks
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import MAX_ANSWERS, MAX_CLIENTS, ClientSession, Outcome
 from meshswarm.store.transaction import Transaction
@@ -49,6 +50,8 @@ def apply(view: View, *, index: Index, term: Term, data: bytes) -> Applied:
             outcome = _run_once(transaction, entry.request, entry.command)
     except Undecodable as error:
         outcome = Outcome.refused(index, error)
+    if view.git_stacks:
+        track_stacks(transaction, view)
     return _applied(transaction, outcome)
 
 

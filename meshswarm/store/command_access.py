@@ -34,6 +34,7 @@ from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
+from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.topics.volume_sets import UserSetCommand
 from meshswarm.store.view import View
@@ -239,6 +240,9 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_transfer(command, view)
         case _ if isinstance(command, UserSetCommand):
             yield from _of_set(command.id, view)
+        case PauseSource(name=name) | SyncSource(name=name):
+            folders = view.git_sources[name].spec.folders if name in view.git_sources else ()
+            yield from (Touched("stack", one.stack, one.stack) for one in folders)
         case volume_commands.BindPaths(service=name):
             yield service_named(name, view)
         case volume_commands.ForgetVolumes(node_id=node_id, names=names):

@@ -42,6 +42,7 @@ from meshswarm.store.handlers import (
 )
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
+from meshswarm.store.handlers.git import sources
 from meshswarm.store.handlers.standby import takeovers, volume_sets
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
@@ -50,6 +51,7 @@ from meshswarm.store.topics import credentials as credential_commands
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import docker_swarm as docker_swarm_commands
 from meshswarm.store.topics import entry as entry_commands
+from meshswarm.store.topics import git as git_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import last_words as word_commands
@@ -308,6 +310,26 @@ REGISTRY: Mapping[type, Row] = {
         backups.begin_restores, lambda c, _: f"begin {count(len(c.restores), 'restore')}"
     ),
     backup_commands.AdvanceRestore: Row(backups.advance_restore, "restore {id} is {phase}"),
+    # Git
+    git_commands.PutSource: Row(sources.put_source, lambda c, _: f"put git source {c.spec.name}"),
+    git_commands.RemoveSource: Row(sources.remove_source, "remove git source {name}"),
+    git_commands.PauseSource: Row(
+        sources.pause_source,
+        lambda c, _: f"{'pause' if c.is_paused else 'resume'} git source {c.name}",
+        needs=DEPLOY,
+    ),
+    git_commands.SyncSource: Row(sources.sync_source, "sync git source {name}", needs=DEPLOY),
+    git_commands.RecordPoll: Row(
+        sources.record_poll,
+        lambda c, _: (
+            f"git source {c.name}: "
+            + (f"commit {c.found.commit.short}" if c.found else c.trouble or "no new commit")
+        ),
+    ),
+    git_commands.ReportAttempt: Row(
+        sources.report_attempt, "report on the commit of stack {stack}"
+    ),
+    git_commands.MendDrift: Row(sources.mend_drift, "mend the drift of stack {stack}"),
     # Controllers
     commands.SetNodeState: Row(placements.set_node_state, "node {node_id} {state}{message}"),
     commands.CreateTask: Row(placements.create_task, say.create_task, place_tasks),

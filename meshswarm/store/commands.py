@@ -54,6 +54,8 @@ class PutStack:
     file_versions: Mapping[str, Version] = Factory(dict)
     """The versions that configs and secrets must have, by `KIND/NAME`. So a deploy never runs with
     the contents that another one has stored at the same time."""
+    git_attempt: int = 0
+    """If a git source deploys the stack, the attempt that must still be due. It needs a note."""
 
 
 @frozen(kw_only=True)

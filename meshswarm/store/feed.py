@@ -22,6 +22,7 @@ from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
 from meshswarm.model.last_words import LastWords
@@ -83,6 +84,8 @@ class Delta:
     scalings: tuple[Scaling, ...] = ()
     node_pools: tuple[NodePool, ...] = ()
     last_words: tuple[LastWords, ...] = ()
+    git_sources: tuple[GitSource, ...] = ()
+    git_stacks: tuple[GitStack, ...] = ()
     owners: tuple[Owner, ...] = ()
     stack_revisions: tuple[StackRevision, ...] = ()
     volume_sets: tuple[VolumeSet, ...] = ()

@@ -17,6 +17,7 @@ from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.entry import ENTRY, Certificate, HttpEntry
 from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
 from meshswarm.model.last_words import LastWords
@@ -77,6 +78,8 @@ class Table(Enum):
     BACKUPS = "backups"
     RESTORES = "restores"
     LAST_WORDS = "last_words"
+    GIT_SOURCES = "git_sources"
+    GIT_STACKS = "git_stacks"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -109,6 +112,8 @@ PlainRow = (
     | Backup
     | Restore
     | LastWords
+    | GitSource
+    | GitStack
 )
 """The rows of tables without indexes. Add new ones at the end: snapshots contain the position."""
 
@@ -166,5 +171,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.BACKUPS: PlainTable(Backup, attrgetter("id")),
     Table.RESTORES: PlainTable(Restore, attrgetter("id")),
     Table.LAST_WORDS: PlainTable(LastWords, attrgetter("task.id")),
+    Table.GIT_SOURCES: PlainTable(GitSource, attrgetter("name")),
+    Table.GIT_STACKS: PlainTable(GitStack, attrgetter("name")),
 }
 """A new table needs a line here, in `Table`, `View` and `PlainRow`, and in `feed.Delta`."""

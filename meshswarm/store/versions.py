@@ -65,6 +65,9 @@ WITH_PREFETCH = (0, 4)
 WITH_LAST_WORDS = (0, 4)
 """The first release that keeps the last lines of failed tasks."""
 
+WITH_GIT = (0, 4)
+"""The first release that follows git repositories."""
+
 WITH_FOLDERS = (0, 4)
 """The first release that mounts large files of a project, and parts of its folders."""
 

@@ -22,6 +22,7 @@ from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
 from meshswarm.model.docker_swarm import DockerSwarm
 from meshswarm.model.entry import Certificate, HttpEntry
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
+from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
 from meshswarm.model.last_words import LastWords
@@ -118,6 +119,8 @@ class View:
     scalings: Map[ServiceId, Scaling] = Map()
     node_pools: Map[str, NodePool] = Map()
     last_words: Map[TaskId, LastWords] = Map()
+    git_sources: Map[str, GitSource] = Map()
+    git_stacks: Map[str, GitStack] = Map()
     owners: Map[str, Owner] = Map()
     """By `KIND/NAME`."""
     backup_plans: Map[str, BackupPlan] = Map()

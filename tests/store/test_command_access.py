@@ -30,6 +30,7 @@ from meshswarm.store.topics.docker_objects import (
     ReleaseFile,
     RemoveNetwork,
 )
+from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.topics.stack_revisions import RollBackStack
@@ -139,6 +140,7 @@ def test_each_command_for_deployers_has_an_example_here() -> None:
     for_deployers = {kind for kind, row in REGISTRY.items() if row.needs is AccessRole.DEPLOY}
     for_deployers -= {PutRegistryLogin, RemoveRegistryLogin}  # they belong to no stack
     for_deployers -= {PutImage, NameImage, RemoveImage}  # see test_images.py
+    for_deployers -= {PauseSource, SyncSource}  # see test_git.py
     assert for_deployers == {type(command) for command in about("shop")}
 
 

@@ -58,6 +58,8 @@ class Choices:
     """The full names of the only services and jobs that `deploy` changes; empty for all."""
     keeps_orphans: bool = False
     """Whether `deploy` keeps the services and jobs that the file lacks, as Compose does."""
+    git_attempt: int = 0
+    """If a git source deploys, the attempt that must still be due when the stack changes."""
 
 
 USUAL = Choices()

@@ -37,7 +37,9 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack
+from meshswarm.store.handlers.git.sources import due_stack
 from meshswarm.store.handlers.stack_revisions import check_latest
+from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import (
     latest_revision,
     migrations_of,
@@ -73,6 +75,8 @@ async def put_command(
     managers = (node.id for node in before.nodes.values() if node.role is NodeRole.MANAGER)
     if (late := behind(before, managers, WITH_STACK_REVISIONS)) is not None:
         why = f"{late.name} still runs meshswarm {late.version}, so this deploy gets no revision"
+        if choices.git_attempt:
+            raise Unavailable(why, hint="meshswarm cluster upgrade")
         if goes_back:
             tell(warning(f"{why}, and the stack is not rolled back if it fails"))
         elif choices.message:
@@ -88,7 +92,9 @@ async def put_command(
     builds_on = number_of(before, spec.name) if choices.builds_on is None else choices.builds_on
     if loaded.files:
         check_latest(await client.read(Table.STACKS), spec.name, builds_on)
-    return PutStack(spec=spec, note=said, builds_on=builds_on)
+    if choices.git_attempt:
+        due_stack(await client.read(*git.TABLES), spec.name, choices.git_attempt)
+    return PutStack(spec=spec, note=said, builds_on=builds_on, git_attempt=choices.git_attempt)
 
 
 def with_files(command: PutStack, versions: Mapping[str, Version]) -> PutStack:

@@ -33,6 +33,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.docker_swarm import SEALED_TOKEN
 from meshswarm.model.entry import SEALED_ACCOUNT, SEALED_CERTIFICATE
 from meshswarm.model.file import FileKind, KeptFile, Secret, SecretsKey
+from meshswarm.model.git import SEALED_LOGIN
 from meshswarm.model.registry import SEALED_PREFIX
 from meshswarm.store.commands import Command, PutSecretsKey
 from meshswarm.store.handlers.files import MAX_SECRET_BYTES
@@ -147,7 +148,7 @@ class SecretEncryption:
             return row.data
         # Clients can read sealed logins and private keys, and could store a copy as a secret.
         prefixes = (SEALED_PREFIX, SEALED_CERTIFICATE, SEALED_RECEIVER)
-        names = (SEALED_ACCOUNT, SEALED_TOKEN, SEALED_REPOSITORY)
+        names = (SEALED_ACCOUNT, SEALED_TOKEN, SEALED_REPOSITORY, SEALED_LOGIN)
         if row.name in names or row.name.startswith(prefixes):
             raise Invalid(f"the name of secret {row.name!r} is reserved")
         sealed = row.sealed if isinstance(row, Secret) else row.data

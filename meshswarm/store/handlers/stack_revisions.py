@@ -1,6 +1,5 @@
 """Carry out the commands that record, settle and restore the revisions of stacks."""
 
-import hashlib
 from collections.abc import Iterator
 
 from attrs import evolve
@@ -20,8 +19,10 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
 from meshswarm.store.handlers import configs, files, rollouts, services
+from meshswarm.store.handlers.git.sources import apply_attempt
 from meshswarm.store.handlers.standby import takeovers
 from meshswarm.store.lookups.stack_revisions import (
+    content_digest,
     find_revision,
     last_succeeded,
     latest_revision,
@@ -38,7 +39,7 @@ from meshswarm.store.view import Table, View
 Effects = tuple[tuple[str, str], ...]
 
 KEPT_REVISIONS = 10
-"""How many revisions of a stack are kept, besides the last one that succeeded."""
+"""How many revisions of a stack are kept, besides the last good one and the last one from git."""
 
 KEPT_BYTES = 2_000_000
 """The size of a stack's revisions from which the oldest are forgotten. The latest revision and the
@@ -69,7 +70,9 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     revision = _revision(transaction, command.spec, command.note)
     if command.note.rollback_on_failure:
         revision = _with_fallback(before, revision)
-    if _is_news(before, revision, effects):
+    if command.git_attempt:
+        _record(transaction, apply_attempt(transaction, command.git_attempt, revision))
+    elif _is_news(before, revision, effects):
         _record(transaction, revision)
     return effects
 
@@ -172,7 +175,8 @@ def _restore(
             why = f"{name} returns to stack revision {target.number}"
             rollouts.turn_into_rollback(transaction, service, why)
     note = evolve(target.note, message=message, rollback_on_failure=False)
-    return (*effects, *restored), evolve(_revision(transaction, spec, note), restores=target.number)
+    revision = _revision(transaction, spec, note)
+    return (*effects, *restored), evolve(revision, restores=target.number, origin=target.origin)
 
 
 def _restore_file(
@@ -180,7 +184,7 @@ def _restore_file(
 ) -> bool:
     """Make the content the newest one again, which is what jobs get. Returns whether it was not."""
     present = transaction.view.file(file.kind, file.name)
-    if present is not None and _digest(file.kind, present) == file.digest:
+    if present is not None and content_digest(file.kind, present) == file.digest:
         return False
     assert isinstance(content, KeptFile), f"{file.name} has another content, so this one is kept"
     if file.kind is FileKind.CONFIG:
@@ -209,7 +213,7 @@ def _with_fallback(before: View, revision: StackRevision) -> StackRevision:
     if target is None:
         return evolve(revision, no_fallback="no earlier revision has succeeded")
     in_use = {
-        (use.source, _digest(use.kind, content))
+        (use.source, content_digest(use.kind, content))
         for use in _uses_in(before, name)
         if (content := before.content(use)) is not None
     }
@@ -282,13 +286,9 @@ def _files_of(view: View, spec: StackSpec) -> tuple[RevisionFile, ...]:
 
 
 def _file(kind: FileKind, row: Config | Secret | KeptFile) -> RevisionFile:
-    return RevisionFile(kind=kind, name=row.name, version=row.version, digest=_digest(kind, row))
-
-
-def _digest(kind: FileKind, row: Config | Secret | KeptFile) -> bytes:
-    if isinstance(row, Secret) or (isinstance(row, KeptFile) and kind is FileKind.SECRET):
-        return row.digest
-    return hashlib.blake2b(row.data, digest_size=16).digest()
+    return RevisionFile(
+        kind=kind, name=row.name, version=row.version, digest=content_digest(kind, row)
+    )
 
 
 def _is_news(view: View, revision: StackRevision, effects: Effects) -> bool:
@@ -323,9 +323,11 @@ def _record(transaction: Transaction, revision: StackRevision) -> None:
     transaction.put_stack(evolve(transaction.view.stacks[name], revision=revision.number))
     rows = revisions_of(transaction.view, name)
     good, size = last_succeeded(rows), 0
+    followed = transaction.view.git_stacks.get(name)
     for newer, row in enumerate(reversed(rows)):
         size += row.size_bytes
-        if newer and row is not good and (newer >= KEPT_REVISIONS or size > KEPT_BYTES):
+        is_needed = row is good or (followed is not None and row.number == followed.baseline)
+        if newer and not is_needed and (newer >= KEPT_REVISIONS or size > KEPT_BYTES):
             transaction.drop_row(Table.STACK_REVISIONS, row.key)
 
 

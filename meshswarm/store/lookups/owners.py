@@ -149,8 +149,8 @@ class Owners:
 
     @cached_property
     def _given(self) -> set[str]:
-        members = self.view.members.values()
-        return {*self._stacks, *(stack for member in members for stack in member.access.stacks)}
+        of_keys = (stack for member in self.view.members.values() for stack in member.access.stacks)
+        return {*self._stacks, *of_keys, *self.view.git_stacks}
 
     @cached_property
     def _with_placeholders(self) -> list[tuple[str, str]]:

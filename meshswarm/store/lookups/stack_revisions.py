@@ -1,10 +1,12 @@
 """Look up a stack's revisions, and what a return to one of them would do."""
 
+import hashlib
 from collections.abc import Iterable
 
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret
 from meshswarm.model.job import RunPhase
@@ -135,6 +137,13 @@ def secrets_brought_back(
     present = (use for row in view.services_of(revision.spec.name) for use in row.spec.task.files)
     own = (file.use for file in revision.files if file.is_own)
     return sorted({*replaced_secrets(view, wanted, present), *replaced_secrets(view, own, ())})
+
+
+def content_digest(kind: FileKind, row: Config | Secret | KeptFile) -> bytes:
+    """Return the digest by which revisions recognise a content."""
+    if isinstance(row, Secret) or (isinstance(row, KeptFile) and kind is FileKind.SECRET):
+        return row.digest
+    return hashlib.blake2b(row.data, digest_size=16).digest()
 
 
 def _digest(view: View, use: FileUse) -> bytes:

@@ -2,7 +2,7 @@
 
 from typing import get_args
 
-from meshswarm.model import backup
+from meshswarm.model import backup, git
 from meshswarm.model import volume_set as sets
 from meshswarm.model.alert import LATER_KINDS, AlertKind, ReceiverKind
 from meshswarm.model.entry import AddressFacts, AddressMove, EntrySettings, HttpEntry
@@ -26,6 +26,7 @@ from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.backups import BackupCommand
 from meshswarm.store.topics.entry import PutAddressMove
+from meshswarm.store.topics.git import Found, GitCommand
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import AnnounceShutdown
@@ -82,7 +83,7 @@ NEWS |= News(
     classes=frozenset({RevisionFile, RevisionNote, RevisionOutcome, StackRevision}),
     attributes={
         Stack: frozenset({"revision"}),
-        PutStack: frozenset({"note", "builds_on", "file_versions"}),
+        PutStack: frozenset({"note", "builds_on", "file_versions", "git_attempt"}),
     },
     tables=frozenset({Table.STACK_REVISIONS}),
 )
@@ -104,4 +105,10 @@ NEWS |= News(
         VolumeTransfer: frozenset({"folders", "keeps_aside"}),
     },
     tables=frozenset({Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES}),
+)
+
+NEWS |= News(
+    classes=frozenset({git.GitSource, git.SourceSpec, git.Folder, git.SealedLogin, git.Commit})
+    | {git.GitStack, git.SyncOutcome, git.Drift, git.Reading, Found, *get_args(GitCommand)},
+    tables=frozenset({Table.GIT_SOURCES, Table.GIT_STACKS}),
 )

@@ -7,6 +7,7 @@ from meshswarm.store.topics.credentials import CredentialCommand
 from meshswarm.store.topics.docker_objects import DockerCommand
 from meshswarm.store.topics.docker_swarm import DockerSwarmCommand
 from meshswarm.store.topics.entry import EntryCommand
+from meshswarm.store.topics.git import GitCommand
 from meshswarm.store.topics.images import ImageCommand
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.locks import LockCluster, UnlockCluster
@@ -72,6 +73,7 @@ TopicCommand = (
     | BindPaths
     | RecordOwners
     | KeepLastWords
+    | GitCommand
     | StackRevisionCommand
     | VolumeSetCommand
     | BackupCommand

@@ -1,0 +1,1 @@
+"""Keep the rows of git repositories, and of the stacks that follow them."""

@@ -1,0 +1,234 @@
+"""Carry out the commands about git sources, and about the attempts to deploy their commits."""
+
+import posixpath
+import re
+from collections.abc import Iterable
+
+from attrs import evolve
+
+from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.formats.wording import listed
+from meshswarm.ids import digest_id
+from meshswarm.model.access import AccessRole
+from meshswarm.model.git import GitSource, GitStack, Reading, SourceSpec, SyncOutcome
+from meshswarm.model.stack_revision import StackRevision
+from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
+from meshswarm.store.topics.git import (
+    MendDrift,
+    PauseSource,
+    PutSource,
+    RecordPoll,
+    RemoveSource,
+    ReportAttempt,
+    SyncSource,
+)
+from meshswarm.store.transaction import Transaction
+from meshswarm.store.view import Table, View
+
+Effects = tuple[tuple[str, str], ...]
+
+MAX_SOURCES, MAX_FOLDERS = 50, 100
+MIN_POLL_S, MAX_POLL_S = 1, 86_400
+
+MAX_TEXT = 2_000
+"""The longest URL or path, in characters. Reasons and warnings are cut to this length."""
+
+MAX_WARNINGS = 10
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
+
+
+# --- users ------------------------------------------------------------------------------------
+
+
+def check_source(view: View, spec: SourceSpec) -> None:
+    """Raise `Invalid` or `Conflict` if the cluster cannot have this source."""
+    stacks, paths = [one.stack for one in spec.folders], [one.path for one in spec.folders]
+    if spec.name not in view.git_sources and len(view.git_sources) >= MAX_SOURCES:
+        raise Invalid(f"the cluster has {MAX_SOURCES} git sources, its limit")
+    if not 0 < len(stacks) <= MAX_FOLDERS or len(spec.access.stacks) > 2 * MAX_FOLDERS:
+        raise Invalid(f"a git source has 1 to {MAX_FOLDERS} stacks")
+    if not MIN_POLL_S <= spec.poll_s <= MAX_POLL_S:
+        raise Invalid(f"the time between polls must be {MIN_POLL_S} s to one day")
+    for text in (spec.url, spec.branch, spec.build_on, *paths):
+        if len(text) > MAX_TEXT or not text.isprintable():
+            raise Invalid(f"{text[:40]!r} must have at most {MAX_TEXT} printable characters")
+    for name in (spec.name, *stacks, *spec.access.stacks):
+        if not _NAME.fullmatch(name):
+            hint = "use up to 63 of a-z, 0-9, - and _, and begin with a letter or digit"
+            raise Invalid(f"{name!r} is not a valid name", hint=hint)
+    for path in paths:
+        if path != posixpath.normpath(path) or path.split("/")[0] in ("", ".."):
+            raise Invalid(f"{path!r} is not a path within the repository")
+    _check_stacks(view, spec, stacks)
+
+
+def _check_stacks(view: View, spec: SourceSpec, stacks: list[str]) -> None:
+    role, limit = spec.access.role, spec.access.stacks
+    if role is AccessRole.VIEW or (limit and role is AccessRole.ADMIN):
+        raise Invalid("a git source needs the role deploy, or the role admin for all stacks")
+    hint = "give the stack another name with --path NAME=FOLDER"
+    for name in stacks:
+        if stacks.count(name) > 1:
+            raise Invalid(f"two folders would be the stack {name}", hint=hint)
+        if (row := view.git_stacks.get(name)) is not None and row.source != spec.name:
+            raise Conflict(f"stack {name} follows the git source {row.source} already", hint=hint)
+        if spec.access.stacks and name not in spec.access.stacks:
+            raise Invalid(f"git source {spec.name} would have no right to its stack {name}")
+
+
+def put_source(transaction: Transaction, command: PutSource) -> Effects:
+    """Store the source. Refused commits are tried again, since the new settings may allow them."""
+    view, spec = transaction.view, command.spec
+    check_source(view, spec)
+    old = view.git_sources.get(spec.name)
+    if old is not None and old.spec == spec:
+        return ((spec.name, "unchanged"),)
+    had = stacks_of(view, old) if old else []
+    names = [folder.stack for folder in spec.folders]
+    for row in had:
+        if row.name not in names:
+            transaction.drop_row(Table.GIT_STACKS, row.name)
+    for name in names:
+        if name not in view.git_stacks:
+            _put(transaction, GitStack(name=name, source=spec.name, since_ms=view.clock_ms))
+    source = old or GitSource(spec=spec, id=digest_id("git source", spec.name, view.index))
+    is_same = old is not None and (old.spec.url, old.spec.branch) == (spec.url, spec.branch)
+    source = evolve(source, spec=spec, branch=source.branch if is_same else spec.branch)
+    unapplied = (SyncOutcome.PENDING, SyncOutcome.REFUSED)
+    _read_again(transaction, source, (r for r in stacks_of(view, source) if r.outcome in unapplied))
+    return ((spec.name, "changed" if old else "added"),)
+
+
+def remove_source(transaction: Transaction, command: RemoveSource) -> Effects:
+    """Forget the source."""
+    for folder in find_source(transaction.view, command.name).spec.folders:
+        transaction.drop_row(Table.GIT_STACKS, folder.stack)
+    transaction.drop_row(Table.GIT_SOURCES, command.name)
+    return ((command.name, "removed"),)
+
+
+def pause_source(transaction: Transaction, command: PauseSource) -> Effects:
+    """Pause the source, or resume it with a poll."""
+    source = find_source(transaction.view, command.name)
+    if source.is_paused == command.is_paused:
+        return ((source.name, "unchanged"),)
+    _read_again(transaction, evolve(source, is_paused=command.is_paused), ())
+    return ((source.name, "paused" if command.is_paused else "resumed"),)
+
+
+def sync_source(transaction: Transaction, command: SyncSource) -> Effects:
+    """Ask for a poll."""
+    view, name = transaction.view, command.name
+    source = find_source(view, name)
+    if source.is_paused:
+        raise Conflict(f"git source {name} is paused", hint=f"meshswarm git resume {name}")
+    if not is_followed(view, source):
+        raise Conflict("this restored cluster is on hold", hint="meshswarm backup ls")
+    rows = {row.name: row for row in stacks_of(view, source)}
+    if unknown := sorted(set(command.forced) - rows.keys()):
+        raise NotFound(f"git source {name} has no stack {unknown[0]!r}", hint="meshswarm git ls")
+    if command.forced:
+        _read_again(transaction, source, (rows[stack] for stack in command.forced))
+    else:
+        transaction.put_row(Table.GIT_SOURCES, name, evolve(source, asked=source.asked + 1))
+    return ((name, "asked"),)
+
+
+def _read_again(transaction: Transaction, source: GitSource, forced: Iterable[GitStack]) -> None:
+    """Store the source so that the next poll reads its folders, and finds these stacks changed."""
+    for row in forced:
+        _put(transaction, evolve(row, fingerprint=b""))
+    source = evolve(source, is_read=False, asked=source.asked + 1, edition=transaction.view.index)
+    transaction.put_row(Table.GIT_SOURCES, source.name, source)
+
+
+# --- the leader -------------------------------------------------------------------------------
+
+
+def record_poll(transaction: Transaction, command: RecordPoll) -> Effects:
+    """Record the result of a poll. Each stack with a new fingerprint gets a new attempt."""
+    view, found = transaction.view, command.found
+    source = find_source(view, command.name)
+    if source.edition != command.edition:
+        raise Conflict(f"git source {source.name} has changed since this poll began")
+    source = evolve(
+        source,
+        answered=max(source.answered, command.asked),
+        trouble=command.trouble[:MAX_TEXT],
+        trouble_since_ms=(source.trouble_since_ms or view.clock_ms) if command.trouble else 0,
+    )
+    if found is not None:
+        source = evolve(
+            source, branch=found.branch, commit=found.commit, is_read=True, edition=view.index
+        )
+        for row in stacks_of(view, source):
+            if (reading := found.readings.get(row.name)) is None:
+                raise Invalid(f"the poll says nothing about stack {row.name}")
+            if reading.fingerprint != row.fingerprint:
+                _begin(transaction, evolve(row, commit=found.commit, mending=""), reading)
+    transaction.put_row(Table.GIT_SOURCES, source.name, source)
+    return ()
+
+
+def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
+    """Begin another attempt with the same commit."""
+    row = transaction.view.git_stacks.get(command.stack)
+    if row is None or row.version != command.version or not is_mended(transaction.view, row):
+        raise Conflict(f"stack {command.stack} has changed since its drift was found")
+    if not row.drift:
+        raise Conflict(f"stack {command.stack} has no drift")
+    people = listed(sorted({one.by for one in row.drift.values()}))
+    _begin(transaction, evolve(row, mending=people), Reading(fingerprint=row.fingerprint))
+    return ()
+
+
+def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
+    row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
+    row = evolve(row, fingerprint=reading.fingerprint, revision=0, warnings=())
+    _put(transaction, evolve(row, outcome=reading.outcome, reason=reading.reason[:MAX_TEXT]))
+
+
+def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
+    """Record the report. Once the stack has its revision, only that decides the outcome."""
+    row = transaction.view.git_stacks.get(command.stack)
+    if row is None or row.attempt != command.attempt:
+        raise Conflict(f"stack {command.stack} has a newer commit")
+    row = evolve(row, warnings=tuple(one[:MAX_TEXT] for one in command.warnings[:MAX_WARNINGS]))
+    if row.outcome is SyncOutcome.PENDING:
+        row = evolve(row, reason=command.reason[:MAX_TEXT])
+        if command.is_refused:
+            row = evolve(row, outcome=SyncOutcome.REFUSED, since_ms=transaction.view.clock_ms)
+    _put(transaction, row)
+    return ()
+
+
+def due_stack(view: View, stack: str, attempt: int) -> GitStack:
+    """Return the stack's row. Raises `Conflict` unless this attempt may still change the stack."""
+    row = view.git_stacks.get(stack)
+    if row is not None and (row.attempt, row.outcome) == (attempt, SyncOutcome.PENDING):
+        source = view.git_sources[row.source]
+        if source.is_read and is_followed(view, source):
+            return row
+    raise Conflict(f"this commit is no longer due for stack {stack}", hint="meshswarm git ls")
+
+
+def apply_attempt(transaction: Transaction, attempt: int, revision: StackRevision) -> StackRevision:
+    """Record that the attempt makes this revision, and return the revision with its commit.
+
+    This happens in the log entry that changes the services. So a commit is applied once, and never
+    after a newer one, whichever leader has sent it.
+    """
+    view, number = transaction.view, revision.number
+    row = due_stack(view, revision.spec.name, attempt)
+    if transaction.by != view.git_sources[row.source].client:
+        raise Conflict(f"only git source {row.source} can apply its commits")
+    row = evolve(row, outcome=SyncOutcome.DEPLOYING, reason="", since_ms=view.clock_ms)
+    _put(transaction, evolve(row, revision=number, baseline=number, drift={}, held_by=""))
+    message = f"undo the changes of {row.mending}" if row.mending else row.commit.subject
+    note = evolve(revision.note, commit=row.commit.id, message=message)
+    return evolve(revision, origin=row.commit, note=note)
+
+
+def _put(transaction: Transaction, row: GitStack) -> None:
+    transaction.put_row(Table.GIT_STACKS, row.name, row)

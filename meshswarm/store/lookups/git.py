@@ -1,0 +1,36 @@
+"""Look up git sources and their stacks."""
+
+from meshswarm.errors import NotFound
+from meshswarm.model.git import GitSource, GitStack, SyncOutcome
+from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.view import Table, View
+
+TABLES = (Table.GIT_SOURCES, Table.GIT_STACKS, Table.BACKUP_PLANS)
+"""The tables that these functions read."""
+
+
+def find_source(view: View, name: str) -> GitSource:
+    """Return the source with this name. Raises `NotFound`."""
+    if (source := view.git_sources.get(name)) is None:
+        raise NotFound(f"there is no git source {name!r}", hint="meshswarm git ls")
+    return source
+
+
+def stacks_of(view: View, source: GitSource) -> list[GitStack]:
+    """Return the source's stacks, in the order of its folders."""
+    return [view.git_stacks[folder.stack] for folder in source.spec.folders]
+
+
+def is_followed(view: View, source: GitSource) -> bool:
+    """Return whether the leader acts for the source. A restored cluster on hold follows none."""
+    return not source.is_paused and not is_held(view)
+
+
+def is_mended(view: View, stack: GitStack) -> bool:
+    """Return whether the leader undoes changes by hand in this stack.
+
+    After a bad commit it does not: the repository then describes nothing that works.
+    """
+    source = view.git_sources[stack.source]
+    is_good = stack.outcome in (SyncOutcome.SUCCEEDED, SyncOutcome.SUPERSEDED)
+    return source.spec.mends and is_followed(view, source) and is_good and not stack.held_by
