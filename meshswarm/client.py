@@ -45,6 +45,7 @@ from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.entry import STATUS, EntryStatus
 from meshswarm.model.file import FileKind
+from meshswarm.model.member import Member
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.pacing import wall_clock
@@ -146,6 +147,8 @@ class Client(ManagerCalls):
         self._id = client_id
         self.member_id = NodeId("")
         """The id of this client's key among the cluster's members."""
+        self.stand_in: Member | None = None
+        """The name and rights of a client that is not a member, such as a git source."""
         self._sequence = 0
         self._tables = KnownTables()
         self._opened_at: Index | None = None

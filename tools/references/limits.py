@@ -16,6 +16,7 @@ from meshswarm.api.docker import bodies, filters, logs
 from meshswarm.api.docker.specs import templates
 from meshswarm.api.parsing import MAX_HEAD_BYTES
 from meshswarm.cluster.clients.http_tunnels import MAX_TUNNELS
+from meshswarm.cluster.outbound.children import MAX_MEMORY_BYTES
 from meshswarm.compose.convert import dependencies, ports, project_files
 from meshswarm.compose.convert import stack as convert
 from meshswarm.compose.source import assembly, yaml_source
@@ -265,7 +266,7 @@ LIMITS = {
             ),
             "It is ended; the cluster completes a change that it has accepted",
         ),
-        Limit("Memory for one of these", _size(children.MAX_MEMORY_BYTES), "It fails"),
+        Limit("Memory for one of these", _size(MAX_MEMORY_BYTES), "It fails"),
         Limit(
             "A pasted Compose file with its variables, URL-encoded",
             _size(deploy.MAX_FORM_BYTES),

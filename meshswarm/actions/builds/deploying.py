@@ -82,7 +82,7 @@ async def build_and_push(
 
 def _shared_names(client: Client, view: View, loaded: Loaded) -> set[str]:
     """Return the names that hold for all stacks: `STACK-SERVICE`, which no other stack builds."""
-    member = view.members.get(client.member_id)
+    member = view.members.get(client.member_id, client.stand_in)
     if member is not None and member.access.stacks:
         return set()
     return {familiar(build.image) for build in loaded.builds if not build.is_named}

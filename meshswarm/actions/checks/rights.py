@@ -16,7 +16,7 @@ async def rights_first(client: Client, *commands: Command) -> AsyncIterator[None
     try:
         yield
     except Conflict:
-        member = (await client.read(Table.MEMBERS)).members.get(client.member_id)
+        member = (await client.read(Table.MEMBERS)).members.get(client.member_id, client.stand_in)
         if member is not None and member.access.stacks:
             view = await client.read(*(table for table in Table if table is not Table.TASKS))
             for command in commands:

@@ -12,7 +12,7 @@ def scope_of(client: Client, view: View, stack: str) -> str:
     That is `stack`, or the only stack of a limited client. Managers enforce the limits too. This
     check only refuses before an image is read and sent.
     """
-    member = view.members.get(client.member_id)
+    member = view.members.get(client.member_id, client.stand_in)
     if member is None:
         return stack
     check_role(member.name, member.access, Need(AccessRole.DEPLOY, "changing images"))

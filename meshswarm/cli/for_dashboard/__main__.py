@@ -1,45 +1,24 @@
-"""Do one piece of work for the dashboard. `api/dashboard/children.py` is the other side.
-
-Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
-value: `notice` with the level and text of a message, `error` for a refusal, or a result.
-"""
+"""Do one piece of work for the dashboard. `api/dashboard/children.py` is the other side."""
 
 import io
-import json
-import os
-import resource
-import signal
-import socket
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import typer
 
+from meshswarm.actions.child import connected, send, serve
 from meshswarm.actions.events import Event, Notice, info
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.main import app
 from meshswarm.cli.terminal.options import Options
-from meshswarm.client import LIMITS, Client
-from meshswarm.errors import Invalid, MeshswarmError, to_wire
-from meshswarm.ids import ClientId, NodeId, digest_id
-from meshswarm.mesh import keys
-from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.peers import Peer, PeerRole
-
-_OUT = sys.stdout
-
-
-def _tell(kind: str, value: object) -> None:
-    print(json.dumps([kind, value]), file=_OUT, flush=True)
+from meshswarm.errors import Invalid, MeshswarmError
 
 
 def _send_notice(event: Event) -> None:
     if isinstance(event, Notice):
-        _tell("notice", [event.level.value, event.text])
+        send("notice", [event.level.value, event.text])
 
 
 class _Messages(io.TextIOBase):
@@ -54,33 +33,10 @@ class _Messages(io.TextIOBase):
         return len(text)
 
 
-@asynccontextmanager
-async def _connect(order: dict[str, Any], _: Path | None) -> AsyncIterator[Client]:
-    """Yield a client of the parent process. The socket serves for one connection."""
-    name, key = order["manager"]
-    manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key.encode())
-    own = Endpoint(keys.generate(), name="dashboard", incarnation=1, limits=LIMITS)
-    async with own.opened(), own.link_over(socket.socket(fileno=order["socket"]), manager) as link:
-        client = Client([link], ClientId(digest_id("client", os.urandom(16))), own.start)
-        client.member_id = NodeId(order["member"])
-        try:
-            yield client
-        finally:
-            await client.end_streams()
-
-
-def _limit(order: dict[str, Any]) -> None:
-    """Leave processor and memory to the manager, and end in time even if the manager is killed."""
-    os.nice(5)
-    signal.alarm(order["seconds"] + 5)
-    with suppress(ValueError):  # the limit is lower already
-        resource.setrlimit(resource.RLIMIT_DATA, (order["bytes"], order["bytes"]))
-    with suppress(OSError):  # there is no /proc
-        Path("/proc/self/oom_score_adj").write_text("1000")
-
-
 def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
-    options = Options(connect=partial(_connect, order), on_notice=_send_notice, has_full_names=True)
+    options = Options(
+        connect=lambda _: connected(order), on_notice=_send_notice, has_full_names=True
+    )
     match order.get("arguments"):
         case ["backup", "restore" as verb, name, *_] | ["volume", "takeover" as verb, name, *_]:
             from meshswarm.cli.for_dashboard.ways_out import restore, take_over
@@ -114,14 +70,9 @@ def _results(order: dict[str, Any]) -> Iterator[tuple[str, object]]:
 
 def main() -> None:
     """Carry out the order. The exit code is 0 after a refusal too."""
-    order = json.load(sys.stdin)
-    _limit(order)
     sys.stdout, sys.stderr = io.StringIO(), _Messages()
     try:
-        for kind, value in _results(order):
-            _tell(kind, value)
-    except MeshswarmError as error:
-        _tell("error", to_wire(error))
+        serve(_results)
     finally:
         sys.stderr = sys.__stderr__
 

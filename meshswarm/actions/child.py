@@ -1,0 +1,82 @@
+"""Work as the child process of a manager. `cluster.outbound.children` is the other side.
+
+Standard input has the order as a JSON object. Each line of output is a JSON pair of a kind and a
+value: `error` for a refusal, or a result.
+"""
+
+import json
+import os
+import resource
+import signal
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from meshswarm.errors import MeshswarmError, to_wire
+
+if TYPE_CHECKING:
+    from meshswarm.client import Client
+
+Order = dict[str, Any]
+
+_OUT = sys.stdout
+
+
+def serve(results: Callable[[Order], Iterable[tuple[str, object]]]) -> None:
+    """Read the order, and send its results or its refusal."""
+    order = json.load(sys.stdin)
+    _limit(order)
+    try:
+        for kind, value in results(order):
+            send(kind, value)
+    except MeshswarmError as error:
+        send("error", to_wire(error))
+
+
+def send(kind: str, value: object) -> None:
+    """Send one result to the manager."""
+    print(json.dumps([kind, value]), file=_OUT, flush=True)
+
+
+@asynccontextmanager
+async def connected(order: Order) -> AsyncIterator["Client"]:
+    """Yield a client of the parent process. The socket serves for one connection."""
+    from meshswarm.client import LIMITS, Client  # work without a client starts sooner
+    from meshswarm.formats import codec
+    from meshswarm.ids import ClientId, digest_id, node_id_of
+    from meshswarm.mesh import keys
+    from meshswarm.mesh.endpoint import Endpoint
+    from meshswarm.mesh.peers import Peer, PeerRole
+    from meshswarm.model.access import Access
+    from meshswarm.model.member import Member, MemberRole
+
+    (manager_name, manager_key), (name, key, access) = order["manager"], order["client"]
+    manager = Peer(name=manager_name, role=PeerRole.MANAGER, public_key=manager_key.encode())
+    own = Endpoint(keys.generate(), name="child", incarnation=1, limits=LIMITS)
+    async with own.opened(), own.link_over(socket.socket(fileno=order["socket"]), manager) as link:
+        client = Client([link], ClientId(digest_id("client", os.urandom(16))), own.start)
+        client.member_id = node_id_of(key.encode())
+        client.stand_in = Member(
+            id=client.member_id,
+            name=name,
+            role=MemberRole.CLIENT,
+            public_key=key.encode(),
+            access=codec.structure(access, Access),
+        )
+        try:
+            yield client
+        finally:
+            await client.end_streams()
+
+
+def _limit(order: Order) -> None:
+    """Leave processor and memory to the manager, and end in time even if the manager is killed."""
+    os.nice(5)
+    signal.alarm(order["seconds"] + 5)
+    with suppress(ValueError):  # the limit is lower already
+        resource.setrlimit(resource.RLIMIT_DATA, (order["bytes"], order["bytes"]))
+    with suppress(OSError):  # there is no /proc
+        Path("/proc/self/oom_score_adj").write_text("1000")
