@@ -1,0 +1,124 @@
+"""Put git sources and their stacks into words. Texts of the repository become plain lines."""
+
+from attrs import frozen
+
+from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import age
+from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome
+from meshswarm.store.lookups.git import is_followed, is_mended
+from meshswarm.store.view import View
+
+NAMED_DRIFT = 5
+"""How many changed parts of a stack get a sentence."""
+
+_OUTCOMES = {
+    SyncOutcome.PENDING: "is not deployed yet",
+    SyncOutcome.DEPLOYING: "is being deployed",
+    SyncOutcome.SUCCEEDED: "was deployed",
+    SyncOutcome.REFUSED: "was refused",
+    SyncOutcome.FAILED: "has failed",
+    SyncOutcome.ROLLED_BACK: "was rolled back",
+    SyncOutcome.SUPERSEDED: "was superseded by a change by hand",
+    SyncOutcome.MISSING: "has no Compose file for the stack",
+}
+
+
+@frozen
+class Remark:
+    """A sentence about a source or a stack, on one line, with the command that helps."""
+
+    text: str
+    hint: str = ""
+    is_trouble: bool = False
+
+
+def commit_line(commit: Commit) -> str:
+    """Return `1a2b3c4 by Ada (Open the shop)`, or an empty text if there is no commit."""
+    author = f" by {commit.author}" if commit.author else ""
+    return plain_line(commit.short + author + (f" ({commit.subject})" if commit.subject else ""))
+
+
+def source_state(view: View, source: GitSource) -> str:
+    """Return `paused`, `on hold`, `unreadable`, `reading` or `following`."""
+    if not is_followed(view, source):
+        return "paused" if source.is_paused else "on hold"
+    if source.trouble:
+        return "unreadable"
+    return "following" if source.is_read else "reading"
+
+
+def stack_state(stack: GitStack) -> str:
+    """Return the outcome in words. After a good commit it is `synced`, `drifted` or `held`."""
+    if not stack.outcome.is_open and not stack.outcome.is_bad and stack.drift:
+        return "held" if stack.held_by else "drifted"
+    is_synced = stack.outcome is SyncOutcome.SUCCEEDED
+    return "synced" if is_synced else stack.outcome.value.replace("_", " ")
+
+
+def reason_line(reason: str) -> str:
+    """Return the lines of a reason as one line."""
+    lines = filter(None, (plain_line(line).strip() for line in reason.splitlines()))
+    return "; ".join(lines).replace(":; ", ": ")
+
+
+def outcome_line(stack: GitStack) -> str:
+    """Return what has become of the stack's last commit, and why."""
+    if not stack.commit.id:
+        return "no commit has been read yet"
+    text = f"commit {commit_line(stack.commit)} {_OUTCOMES[stack.outcome]}"
+    if stack.mending:
+        text += f" (a repeat that undoes the changes of {stack.mending})"
+    return f"{text}: {reason_line(stack.reason)}" if stack.reason else text
+
+
+def drift_line(part: str, drift: Drift) -> str:
+    """Return `ada changed replicas of service shop_web`, or `ada removed stack shop`."""
+    verb, _, rest = drift.what.partition(" ")
+    words = f"{drift.what} of {part}" if verb == "changed" and rest else f"{verb} {part} {rest}"
+    return plain_line(f"{drift.by} {words}").strip()
+
+
+def hold_line(stack: GitStack) -> str:
+    """Return the sentence about a rollback by hand."""
+    return f"the rollback by {stack.held_by} holds until a commit changes the stack"
+
+
+def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
+    """Return why the source gets no new commits; nothing if it does."""
+    name = source.name
+    if source.is_paused:
+        return [Remark(f"git source {name} is paused", f"meshswarm git resume {name}")]
+    if not is_followed(view, source):
+        text = f"git source {name} waits, because this restored cluster is on hold"
+        return [Remark(text, "meshswarm backup ls")]
+    if not source.trouble:
+        return []
+    text = f"git source {name} has been unreadable for {age(source.trouble_since_ms, now_ms)}"
+    hint = f"meshswarm git inspect {name}"
+    return [Remark(f"{text}: {reason_line(source.trouble)}", hint, is_trouble=True)]
+
+
+def stack_remarks(view: View, stack: GitStack, now_ms: int) -> list[Remark]:
+    """Return why the stack differs from its last commit; nothing if it is synced."""
+    found, again = [], f"meshswarm git sync {stack.source} --force"
+    if stack.outcome.is_bad:
+        hint = f"push a correction, or try this commit again: {again}"
+        found.append(Remark(outcome_line(stack), hint, is_trouble=True))
+    elif stack.outcome is not SyncOutcome.SUCCEEDED:
+        is_stuck = stack.outcome is SyncOutcome.PENDING and bool(stack.reason)
+        found.append(Remark(outcome_line(stack), is_trouble=is_stuck))
+    if stack.applied.id not in ("", stack.commit.id):
+        verb = "runs" if stack.held_by else "still runs"
+        found.append(Remark(f"commit {commit_line(stack.applied)} {verb}"))
+    is_meant = bool(stack.held_by) or not is_followed(view, view.git_sources[stack.source])
+    for part, drift in sorted(stack.drift.items())[:NAMED_DRIFT]:
+        text = f"{drift_line(part, drift)} {age(drift.at_ms, now_ms)} ago"
+        found.append(Remark(text, is_trouble=not is_meant))
+    if len(stack.drift) > NAMED_DRIFT:
+        found.append(Remark(f"{len(stack.drift)} parts in all were changed by hand"))
+    if stack.held_by:
+        found.append(Remark(hold_line(stack), f"to end it now: {again}"))
+    elif stack.drift and not (is_meant or stack.outcome.is_open or is_mended(view, stack)):
+        hint = "" if stack.outcome.is_bad else f"to undo them now: {again}"
+        found.append(Remark("the changes by hand last until a commit changes the stack", hint))
+    return found
