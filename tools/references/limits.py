@@ -2,6 +2,7 @@
 
 from attrs import frozen
 
+from meshswarm.actions.stacks import sops
 from meshswarm.agent.network.netserver import resolver, tcp, udp
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
@@ -239,6 +240,10 @@ LIMITS = {
     "Compose files": (
         Limit("Size of a file", _size(yaml_source.MAX_BYTES), FAULT),
         Limit("Files of a project", _number(assembly.MAX_FILES), FAULT),
+        Limit("SOPS files that are opened", _number(sops.MAX_FILES), FAULT),
+        Limit("Size of a SOPS file", _size(sops.MAX_FILE_BYTES), FAULT),
+        Limit("Time for `sops` with your keys", f"{sops.MAX_USER_S:g} s", "It is killed"),
+        Limit("Time for `sops` on the leader", f"{sops.MAX_CLUSTER_S:g} s", "It is killed"),
         Limit("Values in a file, with aliases unfolded", _number(yaml_source.MAX_NODES), FAULT),
         Limit("Levels of lists and mappings", _number(yaml_source.MAX_DEPTH), FAULT),
         Limit("Entries of `include` in a project", _number(assembly.MAX_INCLUDES), FAULT),

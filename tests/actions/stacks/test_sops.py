@@ -18,6 +18,7 @@ from meshswarm.compose.pasted import load_pasted
 from meshswarm.compose.stack_name import name_of
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.formats.age_keys import identity_of, recipient_of
+from meshswarm.formats.sops_files import only_for
 from tests.support.sops import encrypted, sops_on_path  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("sops_on_path")
@@ -134,7 +135,10 @@ def with_other_keys(data: bytes, format: str, vault: str) -> bytes:
 def test_the_cluster_asks_no_server_that_a_file_names(format):
     with socket.create_server(("127.0.0.1", 0)) as server:
         vault = f"http://127.0.0.1:{server.getsockname()[1]}"
-        data = with_other_keys(encrypted(PLAIN[format], OURS, format), format, vault)
+        alone = encrypted(PLAIN[format], OURS, format)
+        data = with_other_keys(alone, format, vault)
+        assert vault.encode() in data
+        assert only_for(OURS, data, format) == only_for(OURS, alone, format)
         assert contents(loaded(BY_FILE, {"pw": data})) == [PLAIN[format]]
         # sops turns to the other keys when the age key fails.
         assert "pw is damaged" in refusal(BY_FILE, {"pw": data.replace(b"YWdl", b"AAAA")})
