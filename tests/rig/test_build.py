@@ -1,5 +1,6 @@
 """An application is built from a folder, and runs on three hosts that never saw a registry."""
 
+import asyncio
 import base64
 import json
 import signal
@@ -9,6 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.actions.git.builds import with_current_images
+from meshswarm.actions.stacks import deploy as deploying
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.cli.contexts.connection import connect
+from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.model.resolve import Resolve
+from tests.actions.git.checkouts import checkout, load
 from tests.rig.test_services import are_ready
 from tests.support.build_projects import write
 from tests.support.dev import Dev, eventually
@@ -168,3 +176,34 @@ def test_a_present_base_is_used_unless_the_build_pulls(hosts, tmp_path, monkeypa
         assert "the moved tag" in deploy(hosts, tmp_path, "--build", code=1)
     finally:
         registry.stop()
+
+
+@pytest.mark.long
+def test_commits_are_built_with_a_limited_key_until_the_node_dies(hosts, tmp_path, monkeypatch):
+    line = Dev(hosts.folder).run("client", "add", "commits", "--role=deploy", "--stack=app")
+    (context := tmp_path / "key").write_text(line)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    said = []
+
+    def tell(event):
+        said.append(text := getattr(event, "text", ""))
+        if text.endswith(" kill me"):
+            hosts.kill_node("c")
+
+    async def commit(step, node=None):
+        root = checkout(tmp_path / str(len(said)), FILES | {"app/step": step})
+        async with connect(context) as client:
+            built = await with_current_images(client, load(root, "."), node, tell)
+            await deploying.deploy(client, built, Choices(rebuild=False, resolve=Resolve.CHANGED))
+
+    for word in ("one", "two", "one"):
+        asyncio.run(commit(f"echo {word} >> /word"))
+        assert words(hosts, "app_app") == [f"base {word}"] * 3
+    assert 2 == sum(one.startswith("built app-app") for one in said)
+    with pytest.raises(MeshswarmError) as caught:
+        asyncio.run(commit("echo no luck; exit 7"))
+    assert (MeshswarmError, "no luck") == (caught.type, caught.value.details[-1])
+    with pytest.raises(Unavailable):
+        asyncio.run(commit("echo kill me; sleep 1000", "c"))
+    hosts.start_node("c")
+    eventually(lambda: are_ready(hosts))

@@ -2,7 +2,7 @@
 
 import hashlib
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from attrs import evolve
 
@@ -22,6 +22,7 @@ from meshswarm.model.image import familiar
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.lookups.images import engine_nodes, image_named
+from meshswarm.store.topics.images import NameImage
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
 from meshswarm.store.view import Table, View
 
@@ -49,13 +50,14 @@ async def with_current_images(
         if digest := _built_before(view, holders, loaded.spec, build, sources):
             digests = dict.fromkeys(map(familiar, build.recipe.names), digest)
             loaded = evolve(loaded, spec=pinned_stack(loaded.spec, digests))
+            await _name(client, view, loaded.spec.name, digests, sources)
         else:
             wanted.append(build)
     if not wanted:
         return loaded
     builder = view.find_node(node) if node else choose_builder(view, loaded.spec, wanted)
-    if builder not in engine_nodes(view):
-        message = f"{builder.name} cannot build: it is down, or no Docker engine answers there"
+    if builder not in engine_nodes(view) or builder.description.low_disk:
+        message = f"{builder.name} cannot build: it is down, or lacks Docker or disk space"
         raise Unavailable(message, hint="meshswarm node ls")
     return await _build(client, view, loaded, wanted, builder, tell)
 
@@ -78,6 +80,15 @@ def _built_before(view: View, holders: Holders, spec: StackSpec, build: Build, s
         and (holders.names[image.digest] or not holders.is_complete)
     )
     return max(pushes, default=(0, ""))[1]
+
+
+async def _name(
+    client: Client, view: View, stack: str, digests: Mapping[str, str], sources: str
+) -> None:
+    """Give names back to an earlier image, so that a deploy by hand runs that image too."""
+    for name, digest in digests.items():
+        if image_named(view, name, stack) != view.images[digest]:
+            await client.propose(NameImage(digest=digest, name=name, stack=stack, sources=sources))
 
 
 def _fits(view: View, spec: StackSpec, build: Build, platform: str) -> bool:
@@ -127,6 +138,11 @@ async def _build(
             lines.append(event.text)
         tell(event)
 
+    def without_place(text: str) -> str:
+        for folder in sorted({one.folder for one in loaded.builds}, reverse=True):
+            text = text.replace(folder, ".")
+        return text
+
     try:
         # Under a name for all stacks, other stacks would get the image of a commit that fails.
         return await build_and_push(client, view, loaded, wanted, node.id, record, may_share=False)
@@ -135,5 +151,8 @@ async def _build(
     except MeshswarmError as error:
         is_lost = str(error.__cause__).startswith(_ENGINE_LOST)
         raise (Unavailable if is_lost else type(error))(
-            error.message, where=error.where, hint=error.hint, details=error.details or lines
+            without_place(error.message),
+            where=error.where,
+            hint=error.hint and without_place(error.hint),
+            details=error.details or lines,
         ) from error

@@ -16,10 +16,11 @@ from attrs import evolve
 from meshswarm.actions.builds.context import dockerfile_of, used_paths
 from meshswarm.actions.builds.order import in_order
 from meshswarm.actions.git.repository_files import TOP, RepositoryFiles, shown
+from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.convert.project_files import EntryKind
 from meshswarm.compose.diagnostics import MAX_TOLD, Report
-from meshswarm.compose.load import Loaded, load_project
+from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find, variables_of
 from meshswarm.compose.source.assembly import Assembler, Read
 from meshswarm.compose.source.yaml_source import MAIN
@@ -27,7 +28,7 @@ from meshswarm.compose.stack_name import stack_name
 from meshswarm.errors import Invalid, NotFound
 
 _UNSET = re.compile(r"(.* is not set); an empty string is used", re.DOTALL)
-_SET_IT = "give it a default, or commit it in `.env`, which SOPS may encrypt"
+_SET_IT = "give it a default, or commit it in `.env`; for passwords see `meshswarm help git`"
 
 
 def load_folder(
@@ -49,7 +50,7 @@ def load_folder(
         project = _project(files, posixpath.join(TOP, path))
         if project is None:
             return None
-        loaded = load_project(evolve(project, name=stack), files.read, files.look)
+        loaded = load_opened(evolve(project, name=stack), files.read, files.look, identity)
         if not is_named:
             _check_name(project, files.read, path, stack)
         if faults := [*_unset_variables(loaded), *_needs_of_folder(loaded)]:

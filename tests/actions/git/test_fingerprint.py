@@ -8,8 +8,11 @@ import pytest
 import yaml
 
 from meshswarm.actions.git.fingerprint import fingerprint
+from meshswarm.errors import Unavailable
+from meshswarm.formats.age_keys import identity_of, recipient_of
 from meshswarm.model.service import TaskSpec
-from tests.actions.git.checkouts import LARGE, checkout, load
+from tests.actions.git.checkouts import LARGE, checkout, load, web
+from tests.support.sops import encrypted, sops_on_path  # noqa: F401
 
 COMPOSE = """
 services:
@@ -98,3 +101,17 @@ def test_a_field_of_a_later_release_counts_only_if_it_is_set(tmp_path, first):
         return fingerprint(attrs.evolve(loaded, spec=spec), b"key")
 
     assert first == later() != later(number=4)
+
+
+@pytest.mark.usefixtures("sops_on_path")
+@pytest.mark.parametrize(("name", "source"), [("s", "file: s"), (".env", "environment: S")])
+def test_only_the_plain_value_of_a_secret_counts(tmp_path, monkeypatch, name, source):
+    def mark_of(plain):
+        files = web("secrets: [s]", f"secrets: {{s: {{{source}}}}}")
+        files[f"app/{name}"] = encrypted(plain, recipient_of(bytes(32)), "dotenv").decode()
+        return fingerprint(load(checkout(tmp_path, files), identity=identity_of(bytes(32))), b"")
+
+    assert mark_of(b"S=1") == mark_of(b"S=1") != mark_of(b"S=2")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(Unavailable, match="is not installed"):
+        load(tmp_path, identity=identity_of(bytes(32)))
