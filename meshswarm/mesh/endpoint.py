@@ -81,6 +81,11 @@ class Endpoint:
         return self._site.id
 
     @property
+    def public_key(self) -> bytes:
+        """Return our own public key."""
+        return self._keys.public
+
+    @property
     def address(self) -> str | None:
         """Return the address on which we listen, "host:port" with the actual port; None if we do
         not listen."""

@@ -5,6 +5,7 @@ from enum import Enum
 
 from attrs import Factory, field, frozen
 
+from meshswarm.errors import MeshswarmError
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
 
@@ -15,6 +16,13 @@ CLIENT_PREFIX = "git@"
 """With a source's name, the name under which the source acts. Users' names have no `@`."""
 
 POLL_S = 15.0
+
+MAX_TEXT = 2_000
+"""The longest URL or path, in characters. Reasons and warnings are cut to this length."""
+
+MAX_WARNINGS = 10
+
+_LINES = 8
 
 
 @frozen(kw_only=True)
@@ -200,3 +208,16 @@ class Reading:
     fingerprint: bytes
     outcome: SyncOutcome = SyncOutcome.PENDING
     reason: str = ""
+
+
+def reason_of(error: MeshswarmError) -> str:
+    """Return the error as the state keeps it. Long details are shortened, so the hint stays."""
+    details = list(error.details)
+    if len(details) > _LINES:
+        details[2 : 3 - _LINES] = ["…"]
+    head = [error.message[: MAX_TEXT // 4]]
+    ends = (("at", error.where), ("hint", error.hint))
+    tail = [f"{word}: {text[: MAX_TEXT // 8]}" for word, text in ends if text]
+    width = (MAX_TEXT - len("\n".join(head + tail))) // max(1, len(details)) - 1
+    lines = "\n".join([*head, *(line[:width] for line in details), *tail]).splitlines()
+    return "\n".join("".join(c if c.isprintable() else " " for c in line) for line in lines)

@@ -37,7 +37,6 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack
-from meshswarm.store.handlers.git.sources import due_stack
 from meshswarm.store.handlers.stack_revisions import check_latest
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import (
@@ -93,7 +92,7 @@ async def put_command(
     if loaded.files:
         check_latest(await client.read(Table.STACKS), spec.name, builds_on)
     if choices.git_attempt:
-        due_stack(await client.read(*git.TABLES), spec.name, choices.git_attempt)
+        git.due_stack(await client.read(*git.TABLES), spec.name, choices.git_attempt)
     return PutStack(spec=spec, note=said, builds_on=builds_on, git_attempt=choices.git_attempt)
 
 
@@ -130,7 +129,7 @@ async def guarded_revision(client: Client, command: PutStack, tell: Tell) -> Sta
     revision = (await client.read(*HISTORY)).stack_revisions.get(key)
     if revision is None or revision.restores:  # the deploy has changed nothing
         return None
-    if revision.no_fallback:
+    if revision.no_fallback and not command.git_attempt:  # a failed commit says so itself
         tell(warning(f"the stack is not rolled back if this deploy fails: {revision.no_fallback}"))
     return revision if revision.fallback else None
 

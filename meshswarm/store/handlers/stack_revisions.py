@@ -10,6 +10,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.git import SyncOutcome
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -19,8 +20,8 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
 from meshswarm.store.handlers import configs, files, rollouts, services
-from meshswarm.store.handlers.git.sources import apply_attempt
 from meshswarm.store.handlers.standby import takeovers
+from meshswarm.store.lookups.git import due_stack
 from meshswarm.store.lookups.stack_revisions import (
     content_digest,
     find_revision,
@@ -71,10 +72,28 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     if command.note.rollback_on_failure:
         revision = _with_fallback(before, revision)
     if command.git_attempt:
-        _record(transaction, apply_attempt(transaction, command.git_attempt, revision))
+        _record(transaction, _from_git(transaction, command.git_attempt, revision))
     elif _is_news(before, revision, effects):
         _record(transaction, revision)
     return effects
+
+
+def _from_git(transaction: Transaction, attempt: int, revision: StackRevision) -> StackRevision:
+    """Record that the attempt makes this revision, and return the revision with its commit.
+
+    This happens in the log entry that changes the services. So a commit is applied once, and never
+    after a newer one, whichever leader has sent it.
+    """
+    view, number = transaction.view, revision.number
+    row = due_stack(view, revision.spec.name, attempt)
+    if transaction.by != view.git_sources[row.source].client:
+        raise Conflict(f"only git source {row.source} can apply its commits")
+    row = evolve(row, outcome=SyncOutcome.DEPLOYING, reason="", since_ms=view.clock_ms)
+    row = evolve(row, revision=number, baseline=number, drift={}, held_by="")
+    transaction.put_row(Table.GIT_STACKS, row.name, row)
+    message = f"undo the changes of {row.mending}" if row.mending else row.commit.subject
+    note = evolve(revision.note, commit=row.commit.id, message=message)
+    return evolve(revision, origin=row.commit, note=note)
 
 
 def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects:
@@ -164,7 +183,7 @@ def _restore(
                 "which was removed",
                 hint="deploy the file of that version",
             )
-        if file.is_own and _restore_file(transaction, file, content):
+        if file.is_own and restore_file(transaction, file, content):
             restored.append((file.name, f"{file.kind.value} restored"))
     spec = restored_spec(before, target, with_data=with_data)
     effects = services.put_stack(transaction, PutStack(spec=spec))
@@ -179,7 +198,7 @@ def _restore(
     return (*effects, *restored), evolve(revision, restores=target.number, origin=target.origin)
 
 
-def _restore_file(
+def restore_file(
     transaction: Transaction, file: RevisionFile, content: Config | Secret | KeptFile
 ) -> bool:
     """Make the content the newest one again, which is what jobs get. Returns whether it was not."""

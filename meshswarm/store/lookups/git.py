@@ -1,6 +1,6 @@
 """Look up git sources and their stacks."""
 
-from meshswarm.errors import NotFound
+from meshswarm.errors import Conflict, NotFound
 from meshswarm.model.git import GitSource, GitStack, SyncOutcome
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.view import Table, View
@@ -34,3 +34,13 @@ def is_mended(view: View, stack: GitStack) -> bool:
     source = view.git_sources[stack.source]
     is_good = stack.outcome in (SyncOutcome.SUCCEEDED, SyncOutcome.SUPERSEDED)
     return source.spec.mends and is_followed(view, source) and is_good and not stack.held_by
+
+
+def due_stack(view: View, stack: str, attempt: int) -> GitStack:
+    """Return the stack's row. Raises `Conflict` unless this attempt may still change the stack."""
+    row = view.git_stacks.get(stack)
+    if row is not None and (row.attempt, row.outcome) == (attempt, SyncOutcome.PENDING):
+        source = view.git_sources[row.source]
+        if source.is_read and is_followed(view, source):
+            return row
+    raise Conflict(f"this commit is no longer due for stack {stack}", hint="meshswarm git ls")

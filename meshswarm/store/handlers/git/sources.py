@@ -10,9 +10,18 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.ids import digest_id
 from meshswarm.model.access import AccessRole
-from meshswarm.model.git import GitSource, GitStack, Reading, SourceSpec, SyncOutcome
-from meshswarm.model.stack_revision import StackRevision
+from meshswarm.model.git import (
+    MAX_TEXT,
+    MAX_WARNINGS,
+    GitSource,
+    GitStack,
+    Reading,
+    SourceSpec,
+    SyncOutcome,
+)
+from meshswarm.store.handlers.stack_revisions import restore_file
 from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
+from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.git import (
     MendDrift,
     PauseSource,
@@ -30,10 +39,6 @@ Effects = tuple[tuple[str, str], ...]
 MAX_SOURCES, MAX_FOLDERS = 50, 100
 MIN_POLL_S, MAX_POLL_S = 1, 86_400
 
-MAX_TEXT = 2_000
-"""The longest URL or path, in characters. Reasons and warnings are cut to this length."""
-
-MAX_WARNINGS = 10
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 
@@ -184,6 +189,8 @@ def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
 
 
 def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
+    if row.outcome is SyncOutcome.PENDING:
+        _take_back_files(transaction, row)
     row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
     row = evolve(row, fingerprint=reading.fingerprint, revision=0, warnings=())
     _put(transaction, evolve(row, outcome=reading.outcome, reason=reading.reason[:MAX_TEXT]))
@@ -198,36 +205,24 @@ def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
     if row.outcome is SyncOutcome.PENDING:
         row = evolve(row, reason=command.reason[:MAX_TEXT])
         if command.is_refused:
+            _take_back_files(transaction, row)
             row = evolve(row, outcome=SyncOutcome.REFUSED, since_ms=transaction.view.clock_ms)
     _put(transaction, row)
     return ()
 
 
-def due_stack(view: View, stack: str, attempt: int) -> GitStack:
-    """Return the stack's row. Raises `Conflict` unless this attempt may still change the stack."""
-    row = view.git_stacks.get(stack)
-    if row is not None and (row.attempt, row.outcome) == (attempt, SyncOutcome.PENDING):
-        source = view.git_sources[row.source]
-        if source.is_read and is_followed(view, source):
-            return row
-    raise Conflict(f"this commit is no longer due for stack {stack}", hint="meshswarm git ls")
+def _take_back_files(transaction: Transaction, row: GitStack) -> None:
+    """Restore the configs and secrets that an attempt has stored before it was given up.
 
-
-def apply_attempt(transaction: Transaction, attempt: int, revision: StackRevision) -> StackRevision:
-    """Record that the attempt makes this revision, and return the revision with its commit.
-
-    This happens in the log entry that changes the services. So a commit is applied once, and never
-    after a newer one, whichever leader has sent it.
+    Services keep their contents anyway, but the next run of a job would get the new ones.
     """
-    view, number = transaction.view, revision.number
-    row = due_stack(view, revision.spec.name, attempt)
-    if transaction.by != view.git_sources[row.source].client:
-        raise Conflict(f"only git source {row.source} can apply its commits")
-    row = evolve(row, outcome=SyncOutcome.DEPLOYING, reason="", since_ms=view.clock_ms)
-    _put(transaction, evolve(row, revision=number, baseline=number, drift={}, held_by=""))
-    message = f"undo the changes of {row.mending}" if row.mending else row.commit.subject
-    note = evolve(revision.note, commit=row.commit.id, message=message)
-    return evolve(revision, origin=row.commit, note=note)
+    view = transaction.view
+    latest = latest_revision(view, row.name)
+    for file in latest.files if latest is not None and row.attempt else ():
+        newest, content = view.file(file.kind, file.name), view.content(file.use)
+        is_new = newest is not None and newest.version > row.attempt
+        if file.is_own and content and is_new and f"{file.kind.value} {file.name}" not in row.drift:
+            restore_file(transaction, file, content)
 
 
 def _put(transaction: Transaction, row: GitStack) -> None:

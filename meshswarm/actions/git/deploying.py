@@ -1,0 +1,67 @@
+"""Deploy one stack of a checkout, as a client with the rights of its source."""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+
+from attrs import evolve
+
+from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.events import Tell, warn
+from meshswarm.actions.git.builds import with_current_images
+from meshswarm.actions.git.checkout import load_folder
+from meshswarm.actions.stacks.deploy import deploy
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.revisions import HISTORY
+from meshswarm.client import Client
+from meshswarm.compose.convert.shared_folders import with_services
+from meshswarm.errors import Unavailable
+from meshswarm.model.git import Folder
+from meshswarm.model.resolve import Resolve
+from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups import git
+from meshswarm.store.lookups.stack_revisions import find_revision
+
+
+async def deploy_folder(
+    client: Client, root: Path, folder: Folder, attempt: int, identity: str, tell: Tell
+) -> None:
+    """Build and deploy the stack, and return once the cluster has accepted it.
+
+    :raises Conflict: if the attempt is no longer due. See also `deploy`.
+    """
+    view = await client.read(*git.TABLES)
+    row = git.due_stack(view, folder.stack, attempt)
+    load = partial(load_folder, is_named=folder.is_named, identity=identity)
+    if (loaded := await asyncio.to_thread(load, root, folder.path, folder.stack)) is None:
+        raise Unavailable("the leader's copy of the commit was deleted")
+    warn(tell, loaded.warnings)
+    if row.mending and row.baseline:
+        earlier = find_revision(await client.read(*HISTORY), row.name, row.baseline).spec
+        loaded = evolve(loaded, spec=_with_images_of(earlier, loaded.spec))
+    node = view.git_sources[row.source].spec.build_on or None
+    loaded = await with_current_images(client, loaded, node, tell)
+    choices = Choices(
+        git_attempt=attempt,
+        rollback_on_failure=True,
+        rebuild=False,
+        resolve=Resolve.CHANGED,
+        # Once the stack is known to be this folder's, a commit may rename all its services.
+        replace=bool(row.baseline and (loaded.spec.services or loaded.spec.jobs)),
+    )
+    await deploy(client, loaded, choices, wait_s=None, tell=tell)
+
+
+def _with_images_of(earlier: StackSpec, stack: StackSpec) -> StackSpec:
+    """Pin the digests that the commit had at first, so that mending never updates an image."""
+    tasks = {spec.name: spec.task for spec in specs_of(earlier)}
+
+    def pinned(spec: ServiceSpec) -> ServiceSpec:
+        had = tasks.get(spec.name)
+        if had is None or had.image != spec.task.image:
+            return spec
+        task = evolve(spec.task, image_digest=had.image_digest, resolved_image=had.resolved_image)
+        return evolve(spec, task=task)
+
+    return with_services(stack, pinned)

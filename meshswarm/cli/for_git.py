@@ -1,0 +1,43 @@
+"""Read or deploy a checkout for the leader. `features/git/leader/workers.py` is the other side.
+
+The imports come late, so that each kind of work loads only its own modules.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from meshswarm.actions.child import Order, connected, send, serve
+from meshswarm.cli.generated_code import cached_methods
+from meshswarm.formats import codec
+from meshswarm.model.git import Folder
+
+
+def _results(order: Order) -> Iterator[tuple[str, object]]:
+    root, folders = Path(order["root"]), codec.structure(order["folders"], list[Folder])
+    if order["work"] == "deploy":
+        import asyncio
+
+        asyncio.run(_deploy(order, root, *folders))
+        return
+    from meshswarm.actions.git.reading import read_folder
+
+    for folder in folders:
+        found = read_folder(root, folder, order["identity"], bytes.fromhex(order["key"]))
+        yield "stack", [folder.stack, found.fingerprint.hex(), found.outcome.value, found.reason]
+
+
+async def _deploy(order: Order, root: Path, folder: Folder) -> None:
+    from meshswarm.actions.events import Event, Level, Notice
+    from meshswarm.actions.git.deploying import deploy_folder
+
+    def tell(event: Event) -> None:
+        if isinstance(event, Notice) and event.level is Level.WARNING:
+            send("warning", event.text)
+
+    async with connected(order) as client:
+        await deploy_folder(client, root, folder, order["attempt"], order["identity"], tell)
+
+
+if __name__ == "__main__":
+    with cached_methods():
+        serve(_results)

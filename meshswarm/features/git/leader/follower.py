@@ -1,0 +1,218 @@
+"""Follow one source: poll its branch, and deploy each of its stacks when an attempt is due.
+
+All progress is in the log. So a follower can be cancelled at any moment, and the next one, on any
+manager, goes on from the rows.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+from attrs import frozen
+
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.errors import Conflict, MeshswarmError, SessionExpired, Unavailable, WaitTimedOut
+from meshswarm.features.git.decide import polls
+from meshswarm.features.git.leader.checkouts import Checkouts
+from meshswarm.features.git.leader.keys import opened_login
+from meshswarm.features.git.leader.workers import Workers
+from meshswarm.features.git.program.clone import Clone
+from meshswarm.model.git import (
+    MAX_TEXT,
+    MAX_WARNINGS,
+    Folder,
+    GitSource,
+    GitStack,
+    SyncOutcome,
+    reason_of,
+)
+from meshswarm.store.commands import Command
+from meshswarm.store.lookups import git
+from meshswarm.store.topics.git import Found, MendDrift, RecordPoll, ReportAttempt
+from meshswarm.store.view import Table, View
+
+log = logging.getLogger("meshswarm.git")
+
+TABLES = frozenset(git.TABLES)
+
+_PASSING = (Unavailable, WaitTimedOut, SessionExpired)
+"""The errors that are not the fault of a commit."""
+
+
+@frozen
+class _Unreadable:
+    """A commit that could not be fetched or read, and when it is tried again."""
+
+    head: str
+    error: MeshswarmError
+    failures: int
+    due_s: float
+
+
+class Follower:
+    """Works for one spec of a source, with a cache in `folder`."""
+
+    def __init__(
+        self, manager: ManagerNode, workers: Workers, source: GitSource, folder: Path
+    ) -> None:
+        self._manager, self._feed, self._workers = manager, manager.driver.feed, workers
+        self._first, self._folder = source, folder
+        self._checkouts = Checkouts(folder / "checkouts")
+        self._unreadable: _Unreadable | None = None
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            for folder in self._first.spec.folders:
+                group.create_task(self._keep(folder), name="git stack")
+            while True:
+                source = self._source
+                is_done = await self._poll(source)
+                pause_s = source.spec.poll_s if is_done else polls.FIRST_RETRY_S
+                await self._until(partial(self._is_asked_since, source), pause_s)
+
+    # --- the state ----------------------------------------------------------------------------
+
+    @property
+    def _view(self) -> View:
+        return self._feed.view
+
+    @property
+    def _source(self) -> GitSource:
+        """Return the source's row; an outdated one if this follower is about to be cancelled."""
+        row = self._view.git_sources.get(self._first.name)
+        is_ours = row is not None and (row.id, row.spec) == (self._first.id, self._first.spec)
+        return row if row is not None and is_ours else self._first
+
+    def _row(self, stack: str) -> GitStack:
+        return self._view.git_stacks.get(stack) or GitStack(name=stack, source="")
+
+    def _is_asked_since(self, source: GitSource) -> bool:
+        return (self._source.asked, self._source.edition) != (source.asked, source.edition)
+
+    async def _until(self, holds: Callable[[], bool], limit_s: float | None = None) -> bool:
+        """Wait until a condition on the rows holds. Return False if the time runs out first."""
+        with self._feed.watching(TABLES) as watch, suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                while not holds():
+                    watch.take()
+                    await watch.wait()
+        return holds()
+
+    async def _propose(self, command: Command) -> bool:
+        """Return whether the command was carried out. If not, the rows show what is still due."""
+        try:
+            await self._manager.driver.applied(
+                (await self._manager.proposals.propose(command)).index
+            )
+        except MeshswarmError as error:
+            level = logging.DEBUG if isinstance(error, Conflict) else logging.WARNING
+            log.log(level, "git source %s: %s", self._first.name, error.message)
+            return False
+        return True
+
+    # --- the repository -----------------------------------------------------------------------
+
+    async def _poll(self, source: GitSource) -> bool:
+        """Ask the server once. Return whether the state has the result."""
+        record = partial(RecordPoll, name=source.name, edition=source.edition, asked=source.asked)
+        try:
+            poll = record(found=await self._new_commit(source))
+        except MeshswarmError as error:
+            poll = record(trouble=reason_of(error))
+        return not polls.is_news(source, poll) or await self._propose(poll)
+
+    async def _new_commit(self, source: GitSource) -> Found | None:
+        """Return the branch's commit, unless the state has it. Downloads that fail become rarer."""
+        login = opened_login(self._manager.encryption, source.spec.login)
+        clone = Clone(self._folder / "clone", source.spec.url, login)
+        branch, head = await clone.head(source.branch)
+        last = self._unreadable if self._unreadable and self._unreadable.head == head else None
+        if last is not None and time.monotonic() < last.due_s and source.asked == source.answered:
+            raise last.error
+        self._unreadable = None
+        try:
+            if not (source.is_read and self._checkouts.has(head)):
+                await self._checkouts.renew(clone, branch)
+                self._feed.wake(Table.GIT_STACKS)
+            if source.is_read and self._checkouts.commit.id == source.commit.id:
+                return None
+            with self._checkouts.newest() as root:
+                readings = await self._workers.read(source, root)
+        except MeshswarmError as error:
+            failures = last.failures + 1 if last else 1
+            due_s = time.monotonic() + polls.retry_after_s(failures)
+            self._unreadable = _Unreadable(head, error, failures, due_s)
+            raise
+        return Found(branch=branch, commit=self._checkouts.commit, readings=readings)
+
+    # --- the stacks ---------------------------------------------------------------------------
+
+    async def _keep(self, folder: Folder) -> None:
+        """Work on each attempt of a stack, until a newer attempt takes its place."""
+        name, attempt = folder.stack, 0
+
+        def is_superseded() -> bool:
+            return self._row(name).attempt not in (0, attempt)
+
+        await self._until(is_superseded)
+        while True:
+            attempt = self._row(name).attempt
+            async with asyncio.TaskGroup() as group:
+                work = group.create_task(self._see_through(folder, attempt), name="git deploy")
+                await self._until(is_superseded)
+                work.cancel()
+
+    async def _see_through(self, folder: Folder, attempt: int) -> None:
+        """Deploy the stack if that is still due, and then watch it for drift."""
+        name = folder.stack
+
+        def is_pending() -> bool:
+            return self._row(name).outcome is SyncOutcome.PENDING
+
+        def is_ready() -> bool:
+            return self._source.is_read and self._checkouts.has(self._source.commit.id)
+
+        def is_to_mend() -> bool:
+            return bool(self._row(name).drift) and git.is_mended(self._view, self._row(name))
+
+        for failures in count(1):
+            await self._until(lambda: is_ready() or not is_pending())
+            if not is_pending():
+                break
+            source = self._source
+            await self._deploy(source, folder, attempt)
+            if is_pending():
+                is_asked = partial(self._is_asked_since, source)
+                await self._until(is_asked, polls.retry_after_s(failures))
+        while await self._until(is_to_mend):
+            version = self._row(name).version
+            await asyncio.sleep(polls.MEND_AFTER_S)
+            if self._row(name).version == version:
+                await self._propose(MendDrift(stack=name, version=version))
+
+    async def _deploy(self, source: GitSource, folder: Folder, attempt: int) -> None:
+        """Try once to deploy the stack. A refusal is final if nothing has changed meanwhile."""
+        name, warnings, reason, is_refused = folder.stack, list[str](), "", False
+        earlier, stack = polls.pending_before(self._view, source, name), self._view.stacks.get(name)
+        try:
+            with self._checkouts.newest() as root:
+                await self._workers.deploy(source, root, folder, attempt, warnings)
+        except MeshswarmError as error:
+            is_changed = stack != self._view.stacks.get(name) or self._is_asked_since(source)
+            if earlier or (is_changed and isinstance(error, Conflict)):
+                await self._until(lambda: not polls.pending_before(self._view, source, name))
+                return
+            reason, is_refused = reason_of(error), not isinstance(error, _PASSING)
+        row = self._row(name)
+        if row.outcome is not SyncOutcome.PENDING and reason:  # the cluster had accepted the stack
+            warnings.insert(0, reason)
+        kept = tuple(one[:MAX_TEXT] for one in dict.fromkeys(warnings))[:MAX_WARNINGS]
+        if is_refused or kept != row.warnings or not polls.is_same_reason(reason, row.reason):
+            report = partial(ReportAttempt, stack=name, attempt=attempt, warnings=kept)
+            await self._propose(report(reason=reason, is_refused=is_refused))

@@ -1,0 +1,80 @@
+"""Have child processes read and deploy the stacks of a checkout. `cli/for_git.py` is the child."""
+
+import asyncio
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.cluster.outbound.children import Acting, ChildDied, Take, Work, run_work
+from meshswarm.errors import Invalid, Unavailable
+from meshswarm.features.git.leader.keys import AGE, FINGERPRINTS
+from meshswarm.formats import codec
+from meshswarm.formats.age_keys import identity_of
+from meshswarm.mesh import keys
+from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.model.git import Folder, GitSource, Reading, SyncOutcome
+
+PROGRAM = (sys.executable, "-P", "-m", "meshswarm.cli.for_git")
+
+READ = Work("read", "reading of the commit", 300)
+DEPLOY = Work("deploy", "build and deploy", 3_600)
+
+MAX_READS, MAX_DEPLOYS = 2, 4
+"""How many children work at a time, for all sources together. Further work waits."""
+
+
+class Workers:
+    """Starts the children of one manager. Keys reach them through a pipe."""
+
+    def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:
+        self._manager, self._endpoint = manager, endpoint
+        self._turns = {READ: asyncio.Semaphore(MAX_READS), DEPLOY: asyncio.Semaphore(MAX_DEPLOYS)}
+
+    async def read(self, source: GitSource, root: Path) -> dict[str, Reading]:
+        """Return what the checkout has for each stack."""
+        found = {}
+
+        async def take(_: str, value: Any) -> None:
+            stack, digest, outcome, reason = value
+            found[stack] = Reading(
+                fingerprint=bytes.fromhex(digest), outcome=SyncOutcome(outcome), reason=reason
+            )
+
+        key = await self._manager.encryption.derived(FINGERPRINTS)
+        folders = [codec.unstructure(folder) for folder in source.spec.folders]
+        await self._run(READ, root, {"folders": folders, "key": key.hex()}, take, None)
+        return found
+
+    async def deploy(
+        self, source: GitSource, root: Path, folder: Folder, attempt: int, warnings: list[str]
+    ) -> None:
+        """Deploy a stack with the source's rights, until the cluster has accepted it."""
+
+        async def take(_: str, text: str) -> None:
+            warnings.append(text)
+
+        client = Peer(
+            name=source.client,
+            role=PeerRole.CLIENT,
+            public_key=keys.generate().public,
+            access=source.spec.access,
+        )
+        manager = (self._manager.identity.name, self._endpoint.public_key)
+        order = {"folders": [codec.unstructure(folder)], "attempt": attempt}
+        await self._run(DEPLOY, root, order, take, Acting(self._endpoint, manager, client))
+
+    async def _run(
+        self, work: Work, root: Path, order: Mapping[str, object], take: Take, acting: Acting | None
+    ) -> None:
+        identity = identity_of(await self._manager.encryption.derived(AGE))
+        order = {**order, "root": str(root), "identity": identity}
+        try:
+            async with self._turns[work]:
+                await run_work(PROGRAM, work, order, take, acting)
+        except TimeoutError:
+            raise Invalid(f"the {work.noun} took more than {work.seconds // 60} minutes") from None
+        except ChildDied as error:  # this says nothing about the commit
+            raise Unavailable(error.message, hint="the leader's log has the details") from error

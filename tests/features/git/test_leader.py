@@ -1,0 +1,130 @@
+"""The leader follows a real git server, with real child processes."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from meshswarm.errors import Unavailable
+from meshswarm.features.git.decide import polls
+from meshswarm.features.git.leader.workers import Workers
+from meshswarm.model.access import Access
+from meshswarm.model.git import SyncOutcome
+from meshswarm.store.handlers.git import sources
+from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.topics.git import PauseSource, RemoveSource
+from tests.support.following import following, idle_stack
+from tests.support.managers import until
+
+pytestmark = pytest.mark.slow
+
+SHOP, BLOG = "shop/compose.yml", "blog/compose.yml"
+
+
+def image(git):
+    return git.view.service_named("shop_web").spec.task.image
+
+
+async def test_a_commit_deploys_only_the_stacks_that_differ(tmp_path):
+    async with following(tmp_path) as git:
+        first = git.server.commit({SHOP: idle_stack(), BLOG: idle_stack()})
+        await git.add("shop", "blog")
+        blog = git.row("blog")
+        assert (blog.outcome, blog.reason, blog.applied.id) == (SyncOutcome.SUCCEEDED, "", first)
+        files = {SHOP: idle_stack(2), BLOG: f"# a comment\n{idle_stack()}", "blog/README": "text"}
+        second = await git.push(files, message="Ship 2", author="Bob")
+        assert (image(git), git.row("blog")) == ("app:2", blog)
+        made = latest_revision(git.view, "shop")
+        assert (made.by, made.origin.author) == ("git@repo", "Bob")
+        assert (made.note.commit, made.note.message) == (second, "Ship 2")
+        await git.manager.propose(RemoveSource(name="repo"))
+        await until(lambda: not any(git.cache.iterdir()))
+        assert sorted(git.view.stacks) == ["blog", "shop"]
+
+
+@pytest.mark.parametrize("number", [30, pytest.param(1_000, marks=pytest.mark.long)])
+async def test_polls_without_a_change_write_nothing(tmp_path, monkeypatch, number):
+    monkeypatch.setattr(sources, "MIN_POLL_S", 0)
+
+    async def assert_quiet(times):
+        index = git.view.index
+        for _ in range(times):
+            await until(lambda seen=git.server.requests: git.server.requests > seen)
+        assert git.view.index == index
+
+    async with following(tmp_path) as git:
+        git.server.commit({SHOP: idle_stack()})
+        await git.add("shop", url=git.server.url("git"), poll_s=0.001)
+        await assert_quiet(number)
+        git.server.delete_branch()
+        await until(lambda: "main" in git.source.trouble)
+        await assert_quiet(10)
+        assert image(git) == "app:1"
+
+
+async def test_a_force_push_is_followed_with_a_lost_cache(tmp_path):
+    async with following(tmp_path) as git:
+        first = git.server.commit({SHOP: idle_stack(1)})
+        git.server.commit({SHOP: idle_stack(2)})
+        await git.add("shop")
+        shutil.rmtree(git.cache)
+        git.server.force_push(first)
+        await git.settled()
+        assert (image(git), git.row().applied.id) == ("app:1", first)
+
+
+async def test_a_refused_commit_changes_nothing_until_the_source_gets_the_right(tmp_path):
+    def stack(version, more=""):
+        page = f"configs: {{page: {{content: '{version}'}}}}"
+        return {SHOP: idle_stack(version, f"configs: [page], {more}") + page}
+
+    async with following(tmp_path) as git:
+        good = git.server.commit(stack(1))
+        await git.add("shop")
+        await git.push(stack(2, "x-meshswarm: {priority: 5}"))
+        row = git.row()
+        assert (row.outcome, row.applied.id) == (SyncOutcome.REFUSED, good)
+        assert "git@repo may only change shop" in row.reason
+        assert (image(git), git.view.configs["shop_page"].data) == ("app:1", b"1")
+        await git.push({"README": "text"})
+        assert git.row() == row
+        await git.add("shop", access=Access())
+        await git.push({SHOP: None})
+        assert (image(git), git.row().outcome) == ("app:2", SyncOutcome.MISSING)
+
+
+async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch):
+    monkeypatch.setattr(polls, "MEND_AFTER_S", 0)
+    async with following(tmp_path) as git:
+        git.server.commit({SHOP: idle_stack()})
+        await git.add("shop", mends=True)
+        await git.manager.propose(PauseSource(name="repo"))
+        assert await git.cluster.command("service", "scale", "-d", "shop_web=3") == 0
+        assert git.row().drift["service shop_web"].by == "ops"
+        await git.manager.propose(PauseSource(name="repo", is_paused=False))
+        await until(lambda: not git.row().drift)
+        assert git.view.service_named("shop_web").spec.replicas == 0
+        assert latest_revision(git.view, "shop").note.message == "undo the changes of ops"
+
+
+async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
+    tmp_path, monkeypatch
+):
+    deploy, calls = Workers.deploy, []
+
+    async def unreliable(*arguments):
+        calls.append(git.row().reason)
+        if len(calls) == 1:
+            git.server.commit({SHOP: idle_stack(2)})
+            await asyncio.Event().wait()
+        if len(calls) == 2:
+            raise Unavailable("no node can build")
+        await deploy(*arguments)
+
+    monkeypatch.setattr(Workers, "deploy", unreliable)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
+    async with following(tmp_path) as git:
+        git.server.commit({SHOP: idle_stack()})
+        await git.add("shop", poll_s=1)
+        assert calls == ["", "", "no node can build"]
+        assert (image(git), git.row().revision, git.row().reason) == ("app:2", 1, "")
