@@ -56,6 +56,7 @@ class FakeClient:
     def __init__(self, view: View) -> None:
         self.view = view
         self.member_id = ""
+        self.stand_in = None
         self.proposed: list[Command] = []
         self.answers: list[Answer] = []
         self.log_lines: list[LogLine] = []

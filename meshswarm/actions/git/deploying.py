@@ -10,18 +10,23 @@ from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.events import Tell, warn
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
+from meshswarm.actions.stacks.changes import removed_by
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.revisions import HISTORY
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
-from meshswarm.errors import Unavailable
-from meshswarm.model.git import Folder
+from meshswarm.compose.load import Loaded
+from meshswarm.errors import Conflict, Unavailable
+from meshswarm.formats.wording import listed
+from meshswarm.model.git import Folder, GitStack
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import MountKind
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import find_revision
+from meshswarm.store.view import Table, View
 
 
 async def deploy_folder(
@@ -37,6 +42,8 @@ async def deploy_folder(
     if (loaded := await asyncio.to_thread(load, root, folder.path, folder.stack)) is None:
         raise Unavailable("the leader's copy of the commit was deleted")
     warn(tell, loaded.warnings)
+    if not row.baseline:
+        _check_takeover(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded, row)
     if row.mending and row.baseline:
         earlier = find_revision(await client.read(*HISTORY), row.name, row.baseline).spec
         loaded = evolve(loaded, spec=_with_images_of(earlier, loaded.spec))
@@ -51,6 +58,28 @@ async def deploy_folder(
         replace=bool(row.baseline and (loaded.spec.services or loaded.spec.jobs)),
     )
     await deploy(client, loaded, choices, wait_s=None, tell=tell)
+
+
+def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
+    """Raise `Conflict` if a stack that was deployed by hand would lose a service or its data.
+
+    That deploy may have used files, profiles and folders that the repository lacks.
+    """
+    if removed := removed_by(view, loaded.spec, replace=True):
+        raise Conflict(
+            f"stack {row.name} was deployed by hand, and the repository lacks {listed(removed)}",
+            hint="commit what is missing, or remove it from the stack and run "
+            f"`meshswarm git sync {row.source} --force`",
+        )
+    for one in loaded.writable:
+        present = view.service_named(one.service)
+        for mount in present.spec.task.mounts if present else ():
+            if (mount.kind, mount.target) == (MountKind.BIND, one.mount.target):
+                raise Conflict(
+                    f"{one.service} has its data in {mount.source} on its host, and would start "
+                    "without that data",
+                    hint=f"write {mount.source}:{mount.target} under `volumes`",
+                )
 
 
 def _with_images_of(earlier: StackSpec, stack: StackSpec) -> StackSpec:

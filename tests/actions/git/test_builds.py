@@ -35,7 +35,6 @@ class Cluster(FakeClient):
 
     def __init__(self, root: Path):
         super().__init__(cluster_of(*"abc"))
-        self.stand_in = None
         for name in "ab":
             self.view = with_engine(self.view, name, "0.4.0")
             self.describe(name, os="linux", arch="amd64")

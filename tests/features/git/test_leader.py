@@ -10,11 +10,13 @@ from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader.workers import Workers
 from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
+from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.git import sources
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.git import PauseSource, RemoveSource
 from tests.support.following import following, idle_stack
 from tests.support.managers import until
+from tests.support.one_host import stack_of
 
 pytestmark = pytest.mark.slow
 
@@ -128,3 +130,16 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
         await git.add("shop", poll_s=1)
         assert calls == ["", "", "no node can build"]
         assert (image(git), git.row().revision, git.row().reason) == ("app:2", 1, "")
+
+
+async def test_a_stack_that_was_deployed_by_hand_loses_neither_services_nor_data(tmp_path):
+    async with following(tmp_path) as git:
+        await git.manager.propose(PutStack(spec=stack_of(web="scale: 0", db="scale: 0")))
+        bound = stack_of(name="blog", web="scale: 0, volumes: ['/home/blog/data:/data']")
+        await git.manager.propose(PutStack(spec=bound))
+        before = git.view.services
+        git.server.commit({SHOP: idle_stack(), BLOG: idle_stack(1, "volumes: ['./data:/data']")})
+        await git.add("shop", "blog")
+        assert "the repository lacks shop_db" in git.row().reason
+        assert "write /home/blog/data:/data" in git.row("blog").reason
+        assert git.view.services == before
