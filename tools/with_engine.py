@@ -33,6 +33,8 @@ PACKAGES = {
     "docker-registry": "docker-registry",
     "keepalived": "keepalived",
     "restic": "restic",
+    "git": "git",
+    "ssh": "openssh-client",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
 }

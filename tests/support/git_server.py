@@ -5,6 +5,7 @@ with git_server(tmp_path) as server:
     url = server.url("http")
 """
 
+import fcntl
 import getpass
 import os
 import shutil
@@ -23,6 +24,7 @@ from socketserver import ThreadingTCPServer
 import pytest
 
 from meshswarm.features.git.program.keys import deploy_key, fingerprints
+from tests.support.ssh_hosts import UNPACKED, unpack_packages
 
 VARIABLES = {"PATH": os.environ["PATH"], "HOME": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
 
@@ -128,8 +130,8 @@ class GitServer:
         if scheme == "git":
             words = ["git", "daemon", "--inetd", "--export-all", f"--base-path={self.folder}"]
         elif scheme == "ssh":
-            words = [_sshd(), "-ie", "-f/dev/null", f"-h{self.folder}/host_key", "-oStrictModes=no"]
-            words += [f"-oAuthorizedKeysFile={self.folder}/authorized_keys"]
+            words = [*_sshd(self.folder), "-ie", "-f/dev/null", f"-h{self.folder}/host_key"]
+            words += [f"-oAuthorizedKeysFile={self.folder}/authorized_keys", "-oStrictModes=no"]
             words += ["-oAcceptEnv=GIT_PROTOCOL", f"-oSetEnv=HOME={self.folder}"]
             words += ["-oKexAlgorithms=curve25519-sha256", "-oPasswordAuthentication=no"]
         elif scheme == "https":
@@ -207,12 +209,25 @@ class _Http(BaseHTTPRequestHandler):
         pass
 
 
-def _sshd():
-    if (program := shutil.which("sshd") or shutil.which("/usr/sbin/sshd")) is None:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs the package openssh-server")
+def _sshd(folder):
+    """Return the command of this machine's sshd, or else of Debian's unpacked package."""
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)
-    return program
+    if program := shutil.which("sshd") or shutil.which("/usr/sbin/sshd"):
+        return [program]
+    if os.geteuid() != 0 or not shutil.which("apt-get"):
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs the package openssh-server")
+    with Path(f"{UNPACKED}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        unpack_packages()
+    # sshd needs a user of its own, which it gets in a mount namespace.
+    (folder / "passwd").write_text("root:*:0:0::/:/bin/sh\nsshd:*:65534:65534::/:/bin/false\n")
+    libraries = ":".join(map(str, UNPACKED.glob("usr/lib/*-linux-*")))
+    script = 'mount --bind "$0" /etc/passwd && exec env "$@"'
+    words = ["unshare", "-m", "sh", "-c", script, folder / "passwd", f"LD_LIBRARY_PATH={libraries}"]
+    parts = UNPACKED.glob("usr/lib/openssh/sshd-*")  # from OpenSSH 9.8 on
+    options = [f"-o{one.name.replace('-', '')}Path={one}" for one in parts]
+    return [*words, UNPACKED / "usr/sbin/sshd", *options]
 
 
 def _data(content):

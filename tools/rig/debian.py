@@ -36,6 +36,8 @@ MANUAL = (
     "conntrack",
     "wireguard-tools",
     "keepalived",
+    "git",
+    "openssh-client",
     "ufw",
 )
 BASE = (*ENGINE, *MANUAL, "btrfs-progs", "busybox-static", "procps")

@@ -22,6 +22,8 @@ PROGRAMS = (
     Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
     Program("keepalived", apt="keepalived", dnf="keepalived"),
     Program("restic", apt="restic", dnf="restic", is_optional=True),
+    Program("git", apt="git", dnf="git-core"),
+    Program("ssh", apt="openssh-client", dnf="openssh-clients"),
     Program("tar", apt="tar", dnf="tar"),
 )
 

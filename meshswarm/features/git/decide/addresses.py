@@ -10,7 +10,8 @@ PORTS = {"http": 80, "https": 443, "git": 9418, "ssh": 22}
 MAX_URL, MAX_BRANCH = 1000, 200
 
 _SERVER = r"(?:\w[\w.+-]*@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F.]*:[0-9a-fA-F:.]+\])"
-_PATH = r"(?P<path>(?!-)(?:[\w.~/+=,@-]|%(?!7[fF])[2-9a-fA-F][0-9a-fA-F])+)"
+# git decodes a URL first, and would then take a name in square brackets for the host.
+_PATH = r"(?P<path>(?!-)(?:[\w.~/+=,@-]|%(?!7[fF]|5[bB])[2-9a-fA-F][0-9a-fA-F])+)"
 _URL = re.compile(rf"(?P<scheme>https?|git|ssh)://{_SERVER}(?::(?P<port>\d+))?/{_PATH}", re.ASCII)
 _LIKE_SCP = re.compile(rf"(?!(?i:file|https?|ssh):){_SERVER}:(?!//){_PATH}", re.ASCII)
 _WITH_LOGIN = re.compile(r"(https?|git)://[^/]*@|(ssh://)?[^/@]*:[^/@]*@")

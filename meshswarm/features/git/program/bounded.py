@@ -131,6 +131,8 @@ async def run(
             loop.remove_reader(pipe)
             _kill(process)
         errors = (errors + (process.stderr.read() or b""))[-KEPT_BYTES:]
+    if len(errors) == KEPT_BYTES:  # the first line is incomplete
+        errors = b"\n".join(errors.splitlines()[1:])
     if code := process.returncode:
         raise Failed(errors.decode(errors="replace") or f"{words[0]} ended with code {code}")
     return output

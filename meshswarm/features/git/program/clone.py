@@ -15,9 +15,16 @@ from pathlib import Path
 
 from meshswarm.errors import Invalid
 from meshswarm.features.git.decide.addresses import check_branch, parsed
-from meshswarm.features.git.program import tree
+from meshswarm.features.git.program import bounded, tree
 from meshswarm.features.git.program.bounded import Failed, explained, in_thread, require, run
-from meshswarm.features.git.program.failures import REDIRECTED, failure, no_branch, printable
+from meshswarm.features.git.program.failures import (
+    DISK_FULL,
+    REDIRECTED,
+    SMALLER,
+    failure,
+    no_branch,
+    printable,
+)
 from meshswarm.formats.memory_files import in_memory
 from meshswarm.model.git import Commit, Login
 
@@ -118,13 +125,15 @@ class Clone:
             await in_thread(partial(_remove, into))
             raise
 
+    def _pack_sizes(self) -> list[int]:
+        """Return the size of each download, also of interrupted ones, in ascending order."""
+        try:
+            return sorted(one.stat().st_size for one in self.folder.glob("objects/pack/*[._]pack*"))
+        except OSError:  # the clone is made anew
+            return []
+
     def _is_worth_keeping(self) -> bool:
-        try:  # the pattern also finds the remains of interrupted downloads
-            sizes = sorted(
-                one.stat().st_size for one in self.folder.glob("objects/pack/*[._]pack*")
-            )
-        except OSError:
-            return False
+        sizes = self._pack_sizes()
         return 0 < len(sizes) <= MAX_PACKS and sum(sizes[:-1]) <= MAX_GROWTH_BYTES
 
     async def _make_anew(self, commit_id: str) -> None:
@@ -135,7 +144,17 @@ class Clone:
 
     async def _download(self, wanted: str) -> Commit:
         options = ("--depth=1", "--no-tags", "--no-recurse-submodules", "--progress")
-        await self._ask(_git(self.folder, "fetch", *options), f"+{wanted}:{_FETCHED}", FETCH_S)
+        try:
+            await self._ask(_git(self.folder, "fetch", *options), f"+{wanted}:{_FETCHED}", FETCH_S)
+        except Failed as error:
+            limit = bounded.MAX_DOWNLOAD_BYTES
+            is_too_large = limit in await in_thread(self._pack_sizes)
+            if is_too_large or DISK_FULL in str(error):  # the journal needs the space
+                await in_thread(partial(_remove, self.folder))
+            if is_too_large:
+                message = f"the download from {self.url} exceeds the limit of {limit >> 20} MiB"
+                raise Invalid(message, hint=SMALLER) from None
+            raise
         fields = "--format=%H%n%ct%n%<(1000,trunc)%an%n%<(1000,trunc)%s"
         output = await self._local("log", "-1", fields, _FETCHED, "--")
         id_, at_s, author, subject = (

@@ -1,7 +1,6 @@
 """Put git's complaints into words that stay the same for as long as their cause lasts."""
 
 import re
-import signal
 from collections.abc import Sequence
 
 from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
@@ -10,12 +9,16 @@ from meshswarm.formats.plain_text import plain_line
 
 QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
+DISK_FULL = "No space left"
 REDIRECTED = re.compile(r"returned error: 30\d")
 
 _NOISE = re.compile(
-    r"(remote: )?(\w+ (objects|deltas):|Total \d)|(remote:)?\W*$|warning:|hint:|# |From "
+    r"(remote: )?(\w+ (objects|deltas):|Total \d)|(remote:)?\W*$|warning:|hint:|From "
+    r"|fatal: unable to connect to \S+:$"  # the reason is in the next line
 )
-_VARYING = re.compile(r"^(fatal|error): (unable to access '\S*': )?| after \d+ ms|tmp_\w+")
+_VARYING = re.compile(
+    r"^(fatal|error): (unable to access '\S*': )?| after \d+ ms|tmp_\w+|^.*errno="
+)
 _REFUSED = r"could not read (Username|Password)|Authentication failed|returned error: 40[13]"
 _ABSENT = (
     r"(?i)repository ('\S*' )?not (found|exported)|does not appear to be a git repository"
@@ -24,7 +27,7 @@ _ABSENT = (
 _HINTS = {
     REDIRECTED.pattern: "a token follows no redirect, so give the new URL to `meshswarm git add`",
     "certificate": "if the server has an authority of its own, give its certificate with --ca-file",
-    "No space left": "check the leader's disk",
+    DISK_FULL: "check the leader's disk",
 }
 
 
@@ -69,9 +72,8 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
             f"there is no repository at {url}",
             hint="check the URL; servers also hide a repository from a login that may not read it",
         )
-    if f"died of signal {signal.SIGXFSZ:d}" in said:
-        limit = bounded.MAX_DOWNLOAD_BYTES >> 20
-        return Invalid(f"the download from {url} exceeds the limit of {limit} MiB", hint=SMALLER)
+    if re.search(r"not our ref|unadvertised object", said):
+        return NotFound(f"{url} no longer has the commit", hint="run `meshswarm git sync`")
     if re.search(r"(?m)^fatal: Out of memory", said):
         limit = bounded.MAX_MEMORY_BYTES >> 20
         return Invalid(f"git needs more than {limit} MiB of memory for {url}", hint=SMALLER)
