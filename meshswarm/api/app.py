@@ -11,6 +11,7 @@ from meshswarm.api.dashboard import routes as dashboard
 from meshswarm.api.dashboard.live import Dashboard
 from meshswarm.api.docker import routes as docker
 from meshswarm.api.exchange import refusal
+from meshswarm.api.git_hooks import GitHooks
 from meshswarm.api.metrics import routes as metrics
 from meshswarm.errors import MeshswarmError
 
@@ -22,6 +23,7 @@ def make_app(backend: Backend) -> Starlette:
             *health.ROUTES,
             *metrics.ROUTES,
             *login.ROUTES,
+            GitHooks(backend).route,
             *dashboard.ROUTES,
             *docker.ROUTES,
         ],

@@ -6,7 +6,7 @@ from starlette.requests import HTTPConnection
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshswarm.api import login_page, origins
+from meshswarm.api import git_hooks, login_page, origins
 from meshswarm.api.access import Login, NotLoggedIn, Way
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.credentials import Credentials
@@ -57,6 +57,8 @@ class Gate:
         path = request.scope["path"]
         if path in ("/", "/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
             return None
+        if request.scope.get("method") == "POST" and git_hooks.PATH.fullmatch(path):
+            return None  # the handler checks the signature
         kind, presented = _presented(request)
         login = await self._credentials.login(presented, {kind})
         if login is None or request.state.owner not in (None, login.caller.id):

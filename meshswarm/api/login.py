@@ -11,8 +11,8 @@ from meshswarm.api import login_page
 from meshswarm.api.access import Login, Way, session_of
 from meshswarm.api.exchange import backend_of, status_of
 from meshswarm.api.origins import host_and_port
-from meshswarm.api.sockets import is_loopback
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
+from meshswarm.model.addresses import is_loopback
 from meshswarm.model.credential import LINKS, SESSION_MS, digest_of
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.topics.credentials import EndCredentials, StartSession

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from starlette.requests import HTTPConnection
 
 from meshswarm.api.access import Way
-from meshswarm.api.sockets import is_loopback
 from meshswarm.errors import Denied
+from meshswarm.model.addresses import is_loopback
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import ipaddress
 import json
 import logging
 import os
@@ -82,15 +81,6 @@ async def accepted(listener: socket.socket) -> tuple[socket.socket, Any]:
         else:
             caller.setblocking(False)
             return caller, address
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether this name or address always means the own machine (RFC 6761, 6.3)."""
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return host == "localhost" or host.endswith(".localhost")
-    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def closing_answer(status: int, message: str) -> bytes:

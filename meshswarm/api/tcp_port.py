@@ -11,9 +11,10 @@ from collections.abc import Awaitable, Callable
 from weakref import WeakValueDictionary
 
 from meshswarm.api import sockets
-from meshswarm.api.sockets import is_loopback, refuse
+from meshswarm.api.sockets import refuse
 from meshswarm.api.tls import Tls
 from meshswarm.errors import MeshswarmError
+from meshswarm.model.addresses import is_loopback
 
 log = logging.getLogger("meshswarm.api")
 

@@ -5,7 +5,7 @@ from typing import Any
 
 GROUPS = {
     "Every day": "up down ps logs exec run restart stop start scale rollback ls",
-    "Release": "deploy plan build pull compose import",
+    "Release": "deploy plan git build pull compose import",
     "Look inside": "why status dashboard events top stats port port-forward cp",
     "Set up a cluster": "dev cluster node context client install uninstall",
     "Parts of an app": "stack service job config secret volume network entry image registry",

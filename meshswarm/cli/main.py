@@ -85,6 +85,7 @@ COMMANDS = {
     "backup": "meshswarm.cli.backup.repository:app",
     "entry": "meshswarm.cli.entry.commands:app",
     "alert": "meshswarm.cli.alerts.commands:app",
+    "git": "meshswarm.cli.git.commands:app",
     "import": "meshswarm.cli.swarm_import.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",
 }

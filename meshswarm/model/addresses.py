@@ -13,7 +13,7 @@ other subnet is one network:
 import zlib
 from collections.abc import Container, Iterator
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from itertools import chain
 
 PREFIX = 20
@@ -97,3 +97,12 @@ def going_round(numbers: range, owner: str) -> Iterator[int]:
 @lru_cache(maxsize=8_192)
 def _at(subnet: str, offset: int) -> str:
     return str(IPv4Address(subnet.partition("/")[0]) + offset)
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether this name or address always means the own machine (RFC 6761, 6.3)."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host == "localhost" or host.endswith(".localhost")
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback

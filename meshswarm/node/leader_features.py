@@ -14,6 +14,7 @@ from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
 from meshswarm.features.git.leader.keeper import GitKeeper
+from meshswarm.features.git.leader.keys import serve_git_keys
 from meshswarm.features.git.leader.workers import Workers
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.images.reminders import ImageReminders
@@ -22,14 +23,20 @@ from meshswarm.features.pools.leader.keeper import PoolKeeper
 from meshswarm.features.volume_backups.leader import BackupRunner
 from meshswarm.features.volume_transfers.leader import TransferReminders
 from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.model.addresses import is_loopback
+from meshswarm.model.git_messages import HookPort
 from meshswarm.node.node_methods import METHODS
+from meshswarm.settings import Settings
 
 
-def serve_features(manager: ManagerNode, endpoint: Endpoint) -> None:
+def serve_features(
+    manager: ManagerNode, endpoint: Endpoint, settings: Settings | None = None
+) -> None:
     """Let the manager answer the features' calls, and pass on those that are for agents."""
     me = manager.identity
     manager.relay.nodes.methods.update(METHODS)
     serve_image_directory(endpoint, lambda: manager.driver.feed.view)
+    serve_git_keys(manager, endpoint, hook_port(settings) if settings else HookPort())
     BackupSource(
         manager.driver,
         manager.proposals,
@@ -39,6 +46,21 @@ def serve_features(manager: ManagerNode, endpoint: Endpoint) -> None:
         me.cluster_name,
         me.name,
     )
+
+
+def hook_port(settings: Settings) -> HookPort:
+    """Return the address under which a git server most likely reaches this manager."""
+    http = settings.http
+    if not (http.enabled and http.listen):
+        return HookPort()
+    host, _, port = http.listen.rpartition(":")
+    if is_loopback(host.strip("[]")):
+        return HookPort(origin=f"http://{http.listen}")
+    if http.names:
+        host = f"[{http.names[0]}]" if ":" in http.names[0] else http.names[0]
+    elif host.strip("[]") in ("", "0.0.0.0", "::"):
+        host = settings.me.address.rpartition(":")[0]
+    return HookPort(origin=f"https://{host}:{port}", has_cert_file=http.cert_file is not None)
 
 
 def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict[str, Work]:

@@ -342,7 +342,7 @@ def _agent(
 def _manager_parts(
     settings: Settings, manager: ManagerNode, endpoint: Endpoint, agent: Agent, keys: KeyPair
 ) -> dict[str, Work]:
-    serve_features(manager, endpoint)
+    serve_features(manager, endpoint, settings)
     serve_shutdowns(manager, endpoint)
     return {
         "manager": manager.run,

@@ -50,6 +50,7 @@ from tools.references import (
     dev_keys,
     disk_keys,
     entry_keys,
+    git_keys,
     image_keys,
     manager_keys,
     network_keys,
@@ -470,7 +471,7 @@ SECTIONS = (
     ),
     *(Section(*one) for of in (entry_keys, volume_backup_keys, alert_keys) for one in of.SECTIONS),
     *(Section(*one) for of in (pool_keys, dev_keys, deploy_keys) for one in of.SECTIONS),
-    *(Section(*one) for one in backup_keys.SECTIONS),
+    *(Section(*one) for of in (backup_keys, git_keys) for one in of.SECTIONS),
     Section(
         "Effects",
         "commands that change several objects, such as `service scale` and `service rm`",

@@ -9,7 +9,7 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import free_ports
 from meshswarm.agent.serving import pipe_server
 from meshswarm.agent.volumes.data import MAX_STREAMS
-from meshswarm.api import connections, exchange, tcp_port
+from meshswarm.api import connections, exchange, git_hooks, tcp_port
 from meshswarm.api.dashboard import children, deploy, live, log_search, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.dashboard.lists.page import MAX_ROWS
@@ -27,6 +27,10 @@ from meshswarm.entry.rules import MAX_RULE
 from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.second_pass import HOLD_S
+from meshswarm.features.git.decide.addresses import MAX_BRANCH, MAX_URL
+from meshswarm.features.git.leader import workers
+from meshswarm.features.git.program import bounded, clone, tree
+from meshswarm.features.git.program.keys import SCAN_S
 from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
@@ -35,6 +39,8 @@ from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
 from meshswarm.formats import file_templates
 from meshswarm.model import addresses, alert, autoscale, last_words, node, registry, task_load
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
+from meshswarm.model.git import MAX_TEXT, MAX_WARNINGS
+from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 from meshswarm.model.volume_set import MAX_COPIES
@@ -59,6 +65,7 @@ from meshswarm.store.handlers import (
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.backups import MAX_BACKUPS, MAX_PARTS
+from meshswarm.store.handlers.git import sources, tracking
 from meshswarm.store.handlers.standby import volume_sets
 
 
@@ -87,6 +94,7 @@ def _size(value: int) -> str:
 REFUSED = "The command is refused"
 STREAMED = "The file or folder is streamed to the nodes"
 FAULT = "The file is refused, with the line"
+UNREAD = "The poll fails"
 NO_MEASURE = "The measure is missing, so no step goes down"
 
 LIMITS = {
@@ -370,6 +378,44 @@ LIMITS = {
             "Tasks that one `docker service logs --follow` follows",
             _number(logs.MAX_FOLLOWED),
             "A line names each further task",
+        ),
+    ),
+    "Git": (
+        Limit("Sources", _number(sources.MAX_SOURCES), REFUSED),
+        Limit("Stacks of a source", _number(sources.MAX_FOLDERS), REFUSED),
+        Limit("Time between polls", f"{sources.MIN_POLL_S} to {sources.MAX_POLL_S:,} s", REFUSED),
+        Limit("Characters in a URL; in a branch", f"{MAX_URL:,}; {MAX_BRANCH}", REFUSED),
+        Limit("Size of a token", _size(MAX_TOKEN_BYTES), REFUSED),
+        Limit("Size of `--ca-file`", _size(MAX_CA_BYTES), REFUSED),
+        Limit("Wait for the keys of an SSH server", f"{SCAN_S} s", REFUSED),
+        Limit("Wait for the server to name its commit", f"{clone.HEAD_S:g} s", UNREAD),
+        Limit("Time of a download", f"{clone.FETCH_S:g} s", UNREAD),
+        Limit("Time of a download without progress", f"{bounded.STALL_S:g} s", UNREAD),
+        Limit("Size of a download", _size(bounded.MAX_DOWNLOAD_BYTES), UNREAD),
+        Limit("Memory of `git`", _size(bounded.MAX_MEMORY_BYTES), UNREAD),
+        Limit("Files of a commit", f"{tree.MAX_FILES:,}; {_size(tree.MAX_BYTES)}", UNREAD),
+        Limit("A path in it", f"{tree.MAX_DEPTH} levels; {_size(tree.MAX_PATH_BYTES)}", UNREAD),
+        Limit("Time to write its files", f"{clone.LOCAL_S:g} s", UNREAD),
+        Limit("Time to load its stacks", f"{workers.READ.seconds} s", "The work is ended"),
+        Limit("Time to build a stack", f"{workers.DEPLOY.seconds:,} s", "The work is ended"),
+        Limit("Commits that are loaded at a time", _number(workers.MAX_READS), "Others wait"),
+        Limit("Stacks that are prepared at a time", _number(workers.MAX_DEPLOYS), "Others wait"),
+        Limit("SOPS files of a stack", _number(sops.MAX_FILES), "The stack is refused"),
+        Limit("Size of a SOPS file", _size(sops.MAX_FILE_BYTES), "The stack is refused"),
+        Limit("Characters in a reason or warning", _number(MAX_TEXT), "The text is cut"),
+        Limit("Warnings of a stack", _number(MAX_WARNINGS), "Others are left out"),
+        Limit("Drifted parts of a stack", _number(tracking.MAX_DRIFT), "Others are not named"),
+        Limit("Size of a webhook's body", _size(git_hooks.MAX_BYTES), "Status 413"),
+        Limit("Time for that body", f"{git_hooks.BODY_S:g} s", "Status 408"),
+        Limit(
+            "Size of a body that is parsed",
+            _size(git_hooks.KEPT_BYTES),
+            "A push to any branch causes a poll; Gitea must send JSON",
+        ),
+        Limit(
+            "Polls by webhooks, for each source and manager",
+            f"One in {git_hooks.INTERVAL_S:g} s",
+            "Webhooks share the next poll",
         ),
     ),
     "A node": (

@@ -13,13 +13,13 @@ from urllib.parse import urlsplit
 
 import typer
 
-from meshswarm.api.sockets import is_loopback
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound, Unavailable
+from meshswarm.model.addresses import is_loopback
 from meshswarm.model.credential import LINK_MS
 
 LOGOUT_S = 2.0

@@ -33,6 +33,16 @@ def complete_stack(ctx: typer.Context, incomplete: str) -> list[str]:
     return _beginning(incomplete, _view(ctx, "stacks").stacks)
 
 
+def complete_git_source(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the git sources whose names begin with `incomplete`."""
+    return _beginning(incomplete, _view(ctx, "git_sources").git_sources)
+
+
+def complete_git_stack(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the stacks that follow git and whose names begin with `incomplete`."""
+    return _beginning(incomplete, _view(ctx, "git_stacks").git_stacks)
+
+
 def complete_node(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the nodes whose names begin with `incomplete`."""
     return _beginning(incomplete, _view(ctx, "nodes").node_ids)

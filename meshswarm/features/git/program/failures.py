@@ -10,6 +10,7 @@ from meshswarm.formats.plain_text import plain_line
 QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
 DISK_FULL = "No space left"
+KEY_REFUSED = "refuses the cluster's deploy key"
 REDIRECTED = re.compile(r"returned error: 30\d")
 
 _NOISE = re.compile(
@@ -57,7 +58,7 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
         )
     if "Permission denied (" in said:
         return Denied(
-            f"{url} refuses the cluster's deploy key",
+            f"{url} {KEY_REFUSED}",
             hint="add the key to the repository's deploy keys, with the right to read",
         )
     if re.search(_REFUSED, said):

@@ -1,0 +1,164 @@
+"""Add, change, sync and remove the git sources of a cluster."""
+
+from collections.abc import Iterator, Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.events import Notice, Tell, info, note, warning
+from meshswarm.actions.git.keys import sealed_login
+from meshswarm.actions.git.source_spec import SourceChange, changed_spec, without_stacks
+from meshswarm.actions.git.sync_wait import Unreadable, synced
+from meshswarm.client import Client
+from meshswarm.errors import Invalid, NotFound, Unavailable
+from meshswarm.features.git.decide.addresses import parsed
+from meshswarm.features.git.decide.logins import is_same_server
+from meshswarm.formats.wording import listed
+from meshswarm.model.git import GitSource, SourceSpec
+from meshswarm.model.git_messages import LoginChange, LoginRequest
+from meshswarm.model.node import NodeRole
+from meshswarm.reports.git import source_remarks
+from meshswarm.store.handlers.git.sources import check_source
+from meshswarm.store.lookups import git
+from meshswarm.store.outcome import Outcome
+from meshswarm.store.topics.git import PauseSource, PutSource, RemoveSource, SyncSource
+from meshswarm.store.versions import WITH_GIT, behind
+from meshswarm.store.view import Table, View
+
+TABLES = (*git.TABLES, Table.NODES)
+
+
+def check_release(view: View) -> None:
+    """Raise `Unavailable` if a manager is too old for git sources."""
+    managers = (node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER)
+    if late := behind(view, managers, WITH_GIT):
+        raise Unavailable(
+            f"{late.name} still runs meshswarm {late.version}, which cannot follow git",
+            hint="upgrade all managers; `meshswarm node ls -o wide` shows their versions",
+        )
+
+
+async def read_sources(client: Client, *tables: Table) -> View:
+    """Return the sources, their stacks, and these tables. Raises as `check_release` does."""
+    view = await client.read(*TABLES, *tables)
+    check_release(view)
+    return view
+
+
+def chosen_source(view: View, name: str | None) -> GitSource:
+    """Return the source with this name, or for None the only one."""
+    names = sorted(view.git_sources)
+    if name is None and not names:
+        raise NotFound("the cluster follows no git repository", hint="meshswarm git add URL")
+    if name is None and len(names) > 1:
+        hint = f"name one of them: {listed(names, ' or ')}"
+        raise Invalid("the cluster has several git sources", hint=hint)
+    if name and name not in names and (stack := view.git_stacks.get(name)):
+        hint = f"name its source, {stack.source}; `rm` and `sync --force` also take --stack {name}"
+        raise NotFound(f"{name} is a stack, not a git source", hint=hint)
+    return git.find_source(view, names[0] if name is None else name)
+
+
+async def add_source(
+    client: Client, change: SourceChange, login: LoginChange, wait_s: float | None, tell: Tell
+) -> str:
+    """Add or change a source, wait for its stacks unless `wait_s` is None, and return its name.
+
+    A new source that cannot be read is removed again, unless it has a deploy key to keep.
+    """
+    view = await read_sources(client, Table.STACKS)
+    spec = changed_spec(view, change)
+    check_source(view, spec)
+    name, old = spec.name, view.git_sources.get(spec.name)
+    asked = LoginRequest(source=name, url=spec.url, change=login)
+    spec = evolve(spec, login=await sealed_login(client, asked))
+    outcome = await client.propose(PutSource(spec=spec))
+    tell(info(f"git source {name}: {outcome.effects[0][1]}"))
+    for notice in _notices(view, old.spec if old else None, spec, login):
+        tell(notice)
+    key = spec.login.deploy_key if spec.login else ""
+    view = await client.read(*git.TABLES)
+    if not git.is_followed(view, source := git.find_source(view, name)):
+        for remark in source_remarks(view, source, view.clock_ms):
+            tell(warning(f"{remark.text}, so nothing is deployed; {remark.hint}"))
+        wait_s = None
+    if wait_s is None:
+        if key and not (old and old.spec.login and old.spec.login.deploy_key == key):
+            tell(info(f"add this key to the repository's deploy keys:\n{key}"))
+        return name
+    if old and old.spec == spec:
+        await client.propose(SyncSource(name=name))
+    try:
+        await synced(client, name, (), wait_s, tell)
+    except Unreadable as error:
+        if old is None and not key:
+            await client.propose(RemoveSource(name=name))
+            error.details = (
+                *error.details[:-1],
+                f"git source {name} was removed again; correct the command and repeat it, or "
+                "add -d to let the cluster keep trying",
+            )
+        raise
+    return name
+
+
+def _notices(
+    view: View, old: SourceSpec | None, spec: SourceSpec, change: LoginChange
+) -> Iterator[Notice]:
+    """Yield the effects of the change that the user has not asked for in so many words."""
+    had, address = old.login if old else None, parsed(spec.url)
+    trusted = spec.login.host_keys if spec.login else ()
+    if trusted and not change.host_key and not (had and had.host_keys == trusted):
+        head = f"from now on, the cluster trusts these SSH keys of {address.host}:"
+        yield note("\n  ".join([head, *trusted]))
+    if old and had and not had.deploy_key and not is_same_server(parsed(old.url), address):
+        yield note("the token and the certificate for the former server were not kept")
+    before, names = [one.stack for one in old.folders] if old else [], _stacks(spec)
+    if before and before != names:
+        yield note(f"its stacks are now {listed(names)}")
+    if taken := [one for one in names if one in view.stacks and one not in before]:
+        yield note(f"the repository takes over what is deployed as {listed(taken)}")
+
+
+async def sync_source(
+    client: Client, name: str | None, forced: Sequence[str] | None, wait_s: float | None, tell: Tell
+) -> str:
+    """Ask for a poll, wait as `add_source` does, and return the source's name.
+
+    The `forced` stacks are deployed again; an empty list means those that are bad, drifted or held.
+    """
+    view = await read_sources(client)
+    source, again = chosen_source(view, name), tuple(forced or ())
+    if forced is not None and not again:
+        rows = git.stacks_of(view, source)
+        again = tuple(row.name for row in rows if row.outcome.is_bad or row.drift or row.held_by)
+        if not again:
+            tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))
+    await client.propose(SyncSource(name=source.name, forced=again))
+    if wait_s is not None:
+        await synced(client, source.name, forced or (), wait_s, tell)
+    return source.name
+
+
+async def pause_source(client: Client, name: str | None, *, is_paused: bool) -> Outcome:
+    """Pause or resume a source."""
+    source = chosen_source(await read_sources(client), name)
+    return await client.propose(PauseSource(name=source.name, is_paused=is_paused))
+
+
+async def remove_source(client: Client, name: str, stacks: Sequence[str], tell: Tell) -> Outcome:
+    """Stop following these stacks, or the whole source if none is named. The stacks stay."""
+    view = await read_sources(client, Table.STACKS)
+    spec = chosen_source(view, name).spec
+    if unknown := [one for one in stacks if one not in _stacks(spec)]:
+        raise NotFound(f"git source {name} has no stack {unknown[0]!r}", hint="meshswarm git ls")
+    outcome = await client.propose(
+        PutSource(spec=without_stacks(spec, stacks)) if stacks else RemoveSource(name=name)
+    )
+    for one in stacks or _stacks(spec):
+        if one in view.stacks:
+            tell(note(f"stack {one} stays as it is; `meshswarm stack rm {one}` removes it"))
+    return outcome
+
+
+def _stacks(spec: SourceSpec) -> list[str]:
+    return [one.stack for one in spec.folders]

@@ -1,0 +1,153 @@
+"""Wait until the leader has polled a source, and each of its stacks has an outcome."""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import aclosing
+
+from attrs import evolve
+
+from meshswarm.actions.events import Notice, Tell, info, warning
+from meshswarm.client import Client
+from meshswarm.errors import (
+    Conflict,
+    Denied,
+    Invalid,
+    MeshswarmError,
+    NotFound,
+    RolledBack,
+    Unavailable,
+    WaitTimedOut,
+)
+from meshswarm.features.git.program.failures import KEY_REFUSED
+from meshswarm.formats.wording import listed, seconds
+from meshswarm.model.git import GitSource, GitStack, SyncOutcome
+from meshswarm.model.stack_revision import RevisionOutcome
+from meshswarm.reports import git as words
+from meshswarm.store.lookups import git
+from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.view import Table, View
+
+_ERRORS = {
+    SyncOutcome.FAILED: MeshswarmError,
+    SyncOutcome.ROLLED_BACK: RolledBack,
+    SyncOutcome.REFUSED: Invalid,
+    SyncOutcome.MISSING: NotFound,
+    SyncOutcome.SUPERSEDED: Conflict,
+}
+"""The error that `deploy` has for each outcome. Among several stacks, the first row counts."""
+
+
+class Unreadable(Unavailable):
+    """The poll has failed. The last of the details says what becomes of the source."""
+
+
+async def synced(
+    client: Client, name: str, stacks: Collection[str], wait_s: float, tell: Tell
+) -> None:
+    """Wait for the polls that were asked for, and for these stacks or else all of the source.
+
+    Raises an error if a stack's last commit is bad, also if an earlier poll has found that commit.
+    """
+    first = await client.read(*git.TABLES)
+    wait = SyncWait(git.find_source(first, name), stacks, tell)
+    views = client.watch(*git.TABLES, Table.STACK_REVISIONS)
+    try:
+        async with asyncio.timeout(wait_s), aclosing(views):
+            async for view in views:
+                if view.index >= first.index and wait.is_over(view):
+                    return
+    except TimeoutError:
+        raise WaitTimedOut(
+            f"git source {name} still waits for {wait.awaited} after {seconds(wait_s)}",
+            hint="the cluster continues on its own: meshswarm git ls --watch",
+        ) from None
+
+
+class SyncWait:
+    """Judges one view after the other, and tells each step once."""
+
+    def __init__(self, source: GitSource, stacks: Collection[str], tell: Tell) -> None:
+        self._first, self._stacks, self._tell = source, stacks, tell
+        self._told: set[tuple[int, Notice]] = set()
+        self._seen_open: set[str] = set()
+        self.awaited = source.spec.url
+
+    def is_over(self, view: View) -> bool:
+        """Return whether all stacks are deployed. Raises an error once that cannot happen."""
+        source = git.find_source(view, self._first.name)
+        if source.id != self._first.id or source.is_paused:
+            what = "paused" if source.is_paused else "replaced"
+            raise Conflict(f"somebody has {what} git source {source.name}", hint="meshswarm git ls")
+        self._once(0, info(f"reading {source.spec.url}"))
+        if source.answered < self._first.asked:
+            return False
+        if source.trouble and not self._seen_open:  # a rollout does not need the server
+            raise _trouble_of(source)
+        if not source.is_read:
+            return False
+        self._once(0, info(f"{source.branch} is at {words.commit_line(source.commit)}"))
+        rows = [r for r in git.stacks_of(view, source) if r.name in (self._stacks or [r.name])]
+        busy = [row.name for row in rows if row.outcome.is_open or _is_going_back(view, row)]
+        self._seen_open.update(busy)
+        for row in rows:
+            state = "rolling back" if _is_going_back(view, row) else words.stack_state(row)
+            why = f": {words.reason_line(row.reason)}" if row.name in busy and row.reason else ""
+            for text in row.warnings:
+                self._once(row.attempt, warning(f"{row.name}: {text}"))
+            if row.name in self._seen_open:
+                self._once(row.attempt, info(f"{row.name}: {state}{why}"))
+        if busy:
+            self.awaited = listed(busy)
+            return False
+        mine = [row for row in rows if row.outcome.is_bad or row.name in self._seen_open]
+        if failed := [row for outcome in _ERRORS for row in mine if row.outcome is outcome]:
+            raise _failure_of(source, failed)
+        return True
+
+    def _once(self, attempt: int, notice: Notice) -> None:
+        if (attempt, notice) not in self._told:
+            self._told.add((attempt, notice))
+            self._tell(notice)
+
+
+def _is_going_back(view: View, row: GitStack) -> bool:
+    if row.outcome is not SyncOutcome.ROLLED_BACK or not (last := latest_revision(view, row.name)):
+        return False
+    return last.number == row.revision + 1 and last.outcome is RevisionOutcome.DEPLOYING
+
+
+def _lines_and_hint(reason: str) -> tuple[list[str], str | None]:
+    text, _, hint = reason.partition("\nhint: ")
+    return text.splitlines(), hint or None
+
+
+def _trouble_of(source: GitSource) -> MeshswarmError:
+    name, login = source.name, source.spec.login
+    (message, *details), hint = _lines_and_hint(source.trouble)
+    stays = (
+        f"git source {name} stays, and the cluster keeps trying; `meshswarm git add URL --name "
+        f"{name}` corrects it, and `meshswarm git rm {name}` removes it"
+    )
+    if login and message.endswith(KEY_REFUSED):
+        hint = f"add this key to the repository's deploy keys, then `meshswarm git sync {name}`:"
+        return Denied(message, details=[stays], hint=f"{hint}\n{login.deploy_key}")
+    if login and login.deploy_key and not source.commit.id:
+        details.append(f"the repository must have this deploy key: {login.deploy_key}")
+    return Unreadable(message, details=[*details, stays], hint=hint)
+
+
+def _failure_of(source: GitSource, rows: Sequence[GitStack]) -> MeshswarmError:
+    worst, name = rows[0], source.name
+    details, hint = _lines_and_hint(worst.reason)
+    if worst.applied.id not in ("", worst.commit.id):
+        details.append(f"the stack runs commit {words.commit_line(worst.applied)}")
+    details += [f"stack {row.name}: {words.outcome_line(row)}" for row in rows[1:]]
+    details.append(f"git source {name} stays, and deploys the next commit that changes the stack")
+    if worst.outcome is SyncOutcome.MISSING:
+        hint = f"push the file, or name its folder: meshswarm git add {source.spec.url} "
+        hint += f"--name {name} --path [STACK=]FOLDER"
+    return _ERRORS[worst.outcome](
+        f"stack {worst.name}: {words.outcome_line(evolve(worst, reason=''))}",
+        details=details,
+        hint=hint or f"push a correction, or try again: meshswarm git sync {name} --force",
+    )

@@ -1,0 +1,1 @@
+"""`meshswarm git`: the repositories that the cluster follows."""

@@ -1,0 +1,269 @@
+"""`meshswarm git add|ls|inspect|keys|sync|pause|resume|rm`: deploy from git repositories."""
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated
+
+import typer
+
+from meshswarm.actions.git import sources
+from meshswarm.actions.git.keys import keys_of, webhook_urls
+from meshswarm.actions.git.source_spec import SourceChange
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.git import add_options as given
+from meshswarm.cli.git import rows
+from meshswarm.cli.terminal.complete import complete_git_source, complete_git_stack
+from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.options import (
+    WAIT_S,
+    Detach,
+    Options,
+    Output,
+    Stale,
+    Timeout,
+    options_of,
+)
+from meshswarm.cli.terminal.output import Listing, Row, cell, show, show_document, show_result
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.client import Client
+from meshswarm.model.access import AccessRole
+from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES, LoginChange
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.view import View
+
+app = typer.Typer(no_args_is_help=True)
+
+Source = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[SOURCE]",
+        help="The name of the source. You may leave it out if the cluster has only one.",
+        autocompletion=complete_git_source,
+    ),
+]
+Stacks = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--stack",
+        metavar="STACK",
+        help="Act only on this stack of the source. Repeat it for more stacks.",
+        autocompletion=complete_git_stack,
+    ),
+]
+
+
+@app.callback()
+def git() -> None:
+    """Follow git repositories, so that a push is a deploy."""
+
+
+@app.command("add")
+def add(
+    ctx: typer.Context,
+    url: given.Url,
+    name: given.Name = None,
+    branch: given.Branch = None,
+    paths: given.Paths = None,
+    poll: given.Poll = None,
+    mend: given.Mend = None,
+    build_on: given.BuildOn = None,
+    role: given.Role = None,
+    stacks: given.OtherStacks = None,
+    all_stacks: given.AllStacks = None,
+    token_file: given.TokenFile = None,
+    user: given.User = None,
+    ca_file: given.CaFile = None,
+    host_key: given.HostKey = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Follow a repository, and wait until its stacks are deployed.
+
+    For a source that exists, only the given options change. For SSH, the cluster makes a deploy
+    key, which you add to the repository. Only admins may add sources.
+
+    Example: `meshswarm git add git@example.com:acme/apps.git --path shop --path blog`
+    """
+    if host_key == "":  # an unset variable of a script must not turn the check off
+        raise typer.BadParameter("--host-key needs a fingerprint")
+    change = SourceChange(
+        url=url,
+        name=name,
+        branch=branch,
+        paths=paths or (),
+        poll_s=poll,
+        mends=mend,
+        build_on=build_on,
+        role=AccessRole(role.value) if role else None,
+        other_stacks=stacks or (),
+        all_stacks=all_stacks,
+    )
+    token = given.content_of(token_file, "--token-file", MAX_TOKEN_BYTES)
+    login = LoginChange(
+        user=user or "",
+        token=token.decode("utf-8-sig", errors="replace"),
+        ca=given.content_of(ca_file, "--ca-file", MAX_CA_BYTES),
+        host_key=host_key or "",
+    )
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    tell = options.on_notice
+    _show_after(options, lambda client: sources.add_source(client, change, login, wait_s, tell))
+
+
+@app.command("ls")
+def ls(
+    ctx: typer.Context,
+    filters: Filters = None,
+    watch: Watch = False,
+    stale: Stale = False,
+    output: Output = None,
+) -> None:
+    """List the stacks that follow git, with their last commits.
+
+    Example: `meshswarm git ls`
+    """
+
+    async def make(_: Client, view: View) -> Listing:
+        sources.check_release(view)
+        return rows.stacks(view, (one for _, one in sorted(view.git_sources.items())), now_ms())
+
+    options = options_of(ctx, output, stale=stale)
+    show_list(options, sources.TABLES, make, filters=filters, watch=watch)
+
+
+@app.command("inspect")
+def inspect(
+    ctx: typer.Context, source: Source = None, stale: Stale = False, output: Output = None
+) -> None:
+    """Show a source's settings, and the details of its stacks.
+
+    Example: `meshswarm git inspect apps`
+    """
+    options = options_of(ctx, output, stale=stale)
+    view = ask(options, sources.read_sources)
+    show_document(options, rows.source_row(view, sources.chosen_source(view, source)))
+
+
+@app.command("keys")
+def keys(
+    ctx: typer.Context,
+    source: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[SOURCE]",
+            help="Also print the deploy key and the webhook of this source.",
+            autocompletion=complete_git_source,
+        ),
+    ] = None,
+    output: Output = None,
+) -> None:
+    """Print the cluster's public key for SOPS, or all keys of a source.
+
+    Without a source, the output is only the age recipient, which `sops encrypt --age` takes. Only
+    admins may read keys.
+
+    Example: `meshswarm git keys apps`
+    """
+    options = options_of(ctx, output)
+
+    async def read(client: Client) -> Row:
+        view = await sources.read_sources(client)
+        chosen = None if source is None else sources.chosen_source(view, source)
+        found = await keys_of(client, source or "")
+        urls = await webhook_urls(client, source, options.on_notice) if source else []
+        return rows.keys_row(found, chosen, urls)
+
+    row = ask(options, read)
+    lines = (
+        f"{key.replace('_', ' ').removesuffix('s') + ':':16}{cell(one)}"
+        for key, value in row.items()
+        for one in filter(None, value if isinstance(value, list) else [value])
+    )
+    show_result(options, row, "\n".join(lines) if source else cell(row["age_recipient"]))
+
+
+@app.command("sync")
+def sync(
+    ctx: typer.Context,
+    source: Source = None,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Also deploy again the stacks that have failed, have drifted or are held by a "
+            "rollback, or else those of --stack.",
+        ),
+    ] = False,
+    stacks: Stacks = None,
+    detach: Detach = False,
+    timeout: Timeout = WAIT_S,
+    output: Output = None,
+) -> None:
+    """Look for a new commit now, and wait until it is deployed.
+
+    If the last commit of a stack is bad, the exit code is the one that `deploy` would have.
+
+    Example: `meshswarm git sync apps`
+    """
+    if stacks and not force:
+        raise typer.BadParameter("--stack needs --force; a new commit reaches all its stacks")
+    options, wait_s = options_of(ctx, output), None if detach else timeout
+    forced, tell = (stacks or []) if force else None, options.on_notice
+    _show_after(options, lambda client: sources.sync_source(client, source, forced, wait_s, tell))
+
+
+@app.command("pause")
+def pause(ctx: typer.Context, source: Source = None, output: Output = None) -> None:
+    """Stop deploying commits and mending drift. A rollout that has begun continues.
+
+    Example: `meshswarm git pause apps`
+    """
+    options = options_of(ctx, output)
+    outcome = ask(options, lambda client: sources.pause_source(client, source, is_paused=True))
+    show(options, effects(outcome.effects))
+
+
+@app.command("resume")
+def resume(ctx: typer.Context, source: Source = None, output: Output = None) -> None:
+    """Follow a paused source again, from its newest commit.
+
+    Example: `meshswarm git resume apps`
+    """
+    options = options_of(ctx, output)
+    outcome = ask(options, lambda client: sources.pause_source(client, source, is_paused=False))
+    show(options, effects(outcome.effects))
+
+
+@app.command("rm")
+def rm(
+    ctx: typer.Context,
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="SOURCE", help="The name of the source.", autocompletion=complete_git_source
+        ),
+    ],
+    stacks: Stacks = None,
+    output: Output = None,
+) -> None:
+    """Stop following a repository, or some of its folders. The stacks keep running.
+
+    A removed source loses its token, its deploy key and the secret of its webhook.
+
+    Example: `meshswarm git rm apps --stack blog`
+    """
+    options = options_of(ctx, output)
+    tell = options.on_notice
+    outcome = ask(options, lambda client: sources.remove_source(client, source, stacks or (), tell))
+    show(options, effects(outcome.effects))
+
+
+def _show_after(options: Options, action: Callable[[Client], Awaitable[str]]) -> None:
+    """Run an action that returns the name of a source, and list the stacks of that source."""
+
+    async def run(client: Client) -> Listing:
+        name = await action(client)
+        view = await sources.read_sources(client)
+        return rows.stacks(view, [sources.chosen_source(view, name)], now_ms())
+
+    show(options, ask(options, run))
