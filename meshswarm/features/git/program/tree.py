@@ -21,7 +21,6 @@ SUBMODULE, LFS = b"(submodule)", b"(git-lfs)"
 """The targets of the dangling links that stand for content which the commit does not have."""
 
 _GITLINK = 0o160000
-_YEAR_2000_S = 946_684_800
 _RESERVED = (b"", b".", b"..", b".git", SUBMODULE, LFS)
 _POINTER = re.compile(rb"version \S+/spec/v1\r?\n(ext-.*\n)*oid sha256:\w{64}\r?\nsize \d+\s*")
 _DAMAGED = "an object of the commit is missing or damaged"
@@ -78,12 +77,8 @@ def write(entries: Sequence[Entry], into: Path, blobs: IO[bytes]) -> bytes:
             _write_blob(entry, path, blobs)
         else:
             os.symlink(SUBMODULE, path)
-        # Builders and web servers take a file with the same size and time for unchanged.
-        at_s = _YEAR_2000_S + int(entry.id, 16) % (1 << 29)
-        os.utime(path, (at_s, at_s), follow_symlinks=False)
     for path in folders:
         path.chmod(0o755)
-        os.utime(path, (_YEAR_2000_S, _YEAR_2000_S))
     return blobs.read(1)
 
 

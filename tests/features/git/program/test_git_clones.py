@@ -73,18 +73,17 @@ async def test_files_are_the_blobs_despite_attributes_and_settings(
     assert not (tmp_path / "ran").exists()
 
 
-async def test_modes_and_times_depend_only_on_the_content(server, clone):
+async def test_modes_ignore_the_umask_and_files_are_as_new_as_in_any_checkout(server, clone):
+    """Browsers keep a page the longer, the older its file is."""
     server.commit({"a/run": "#!/bin/sh", "page": "1"})
-    first = await written(clone, "first")
-    server.commit({"page": "2"})
     umask = os.umask(0o077)
     try:
-        second = await written(clone)
+        root = await written(clone)
     finally:
         os.umask(umask)
-    stats = [((first / one).stat(), (second / one).stat()) for one in ("", "a", "a/run", "page")]
-    assert [new.st_mode & 0o777 for _, new in stats] == [0o755, 0o755, 0o755, 0o644]
-    assert [old.st_mtime == new.st_mtime for old, new in stats] == [True, True, True, False]
+    stats = [(root / one).stat() for one in ("", "a", "a/run", "page")]
+    assert [one.st_mode & 0o777 for one in stats] == [0o755, 0o755, 0o755, 0o644]
+    assert min(one.st_mtime for one in stats) >= server.repository.stat().st_mtime
 
 
 @pytest.mark.parametrize(("at", "at_ms"), [(b"17", 17_000), (b"9" * 30, 0), (b"never", 0)])
