@@ -12,12 +12,12 @@ from meshswarm.model.git import SealedLogin
 from meshswarm.model.git_messages import HOOKS, KEYS, LOGIN, PORT, HookPort, Keys, LoginRequest
 
 _NO_PORT = (
-    "no manager takes webhooks from other hosts, so pushes wait for the next poll; on a manager, "
+    "no manager takes webhooks from other hosts, unless a proxy passes them on; on a manager, "
     'set `listen = "0.0.0.0:8443"` under `[http]` in its settings, and restart it'
 )
 _OWN_AUTHORITY = (
-    "the port's certificate is from the cluster's own authority; let the git server trust that "
-    "authority, or set `cert_file` under `[http]`"
+    "git servers do not know the cluster's own authority, which signs the port's certificate; "
+    "set `cert_file` under `[http]`, as `meshswarm help logins` describes"
 )
 
 

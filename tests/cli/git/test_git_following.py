@@ -17,7 +17,7 @@ from meshswarm.formats.age_keys import recipient_of
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.git_messages import MAX_CA_BYTES, LoginChange
+from meshswarm.model.git_messages import MAX_CA_BYTES, HookPort, LoginChange
 from meshswarm.store.topics.git import PutSource
 from tests.support.following import following, idle_stack, source_spec
 from tests.support.git_server import git_server
@@ -105,6 +105,16 @@ async def test_keys_are_printed_with_and_without_a_source(tmp_path, git):
         assert shown["webhook path"] == "/hooks/git/repo"
         assert shown["webhook secret"] == await webhook_secret(encryption, world.source)
         assert "no manager takes webhooks" in said.err
+
+
+async def test_keys_names_the_port_of_a_manager_and_its_certificate(tmp_path, git, monkeypatch):
+    port = HookPort(origin="https://n1.example:8443")
+    monkeypatch.setattr("meshswarm.node.leader_features.HookPort", lambda: port)
+    async with following(tmp_path) as world:
+        await git(world, "add", world.server.url(), "-d")
+        said = await git(world, "keys", "repo", "-o", "json")
+        assert json.loads(said.out)["webhook_urls"] == [f"{port.origin}/hooks/git/repo"]
+        assert "cert_file" in said.err
 
 
 async def test_a_limited_key_only_syncs_and_pauses_the_sources_of_its_stacks(tmp_path):
