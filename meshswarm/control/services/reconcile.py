@@ -33,6 +33,7 @@ from meshswarm.control.services.idle_slots import ServiceSlots
 from meshswarm.control.services.restart import Successor, successor, was_lost
 from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
 from meshswarm.control.services.slots import Slot, is_outdated
+from meshswarm.control.volumes.homes import has_data
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import UpdateOrder
@@ -134,8 +135,7 @@ def _divide_slots(
         others += slots.numbered(sorted(watched))
     shares = service.spec.task.anchor_service is not None
     is_paired = shares or bool(followers_of(state.view, service.spec.name))
-    most = state.room + 1
-    return *_replicated(service, slots, others, most, is_paired=is_paired), counted
+    return *_replicated(state, service, slots, others, is_paired=is_paired), counted
 
 
 def _dead(view: View) -> list[NodeId]:
@@ -144,28 +144,29 @@ def _dead(view: View) -> list[NodeId]:
 
 
 def _replicated(
+    state: PassState,
     service: Service,
     known: ServiceSlots,
     slots: Sequence[Slot],
-    most: int,
     *,
     is_paired: bool,
 ) -> tuple[list[Slot], list[Slot]]:
     """Return the slots that a replicated service should have, and the extra ones.
 
-    `slots` are the slots to look at, `known` has all of them. At most `most` missing or extra slots
-    are included, since a pass has no room for more.
+    `slots` are the slots to look at, `known` has all of them. Only as many missing or extra slots
+    are included as the pass has room for.
 
     `is_paired` says that the service follows another one, or is followed. It then has the slots
     from 1 to the number of replicas, so that each slot has its counterpart in the other service.
     """
-    replicas = service.spec.replicas
+    replicas, most = service.spec.replicas, state.room + 1
     strays = [slot for slot in slots if slot.number == 0]
     taken = [slot for slot in slots if slot.number > 0 and not slot.is_left]
     if is_paired:
         extra = known.surplus.beyond(replicas, most)
     else:
-        extra = known.surplus.first(min(most, max(0, len(known.surplus) - replicas)))
+        count = min(most, max(0, len(known.surplus) - replicas))
+        extra = known.surplus.first(count, partial(has_data, state, service))
     going = set(extra)
     wanted = [slot for slot in taken if slot.number not in going]
     lacking = max(0, replicas - len(known.surplus) + len(extra))

@@ -1,12 +1,13 @@
 """Choose which slots go first when a service has too many.
 
 First go the slots whose task does not run, then those on the nodes with the most tasks of the
-service.
+service. Slots with data go last, the highest number first: a slot that was added later may have
+begun with an empty volume.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heapreplace
-from itertools import chain, islice, takewhile
+from itertools import chain, filterfalse, islice, takewhile
 
 from meshswarm.control.ordered_set import Ordered
 from meshswarm.ids import NodeId
@@ -53,9 +54,11 @@ class Surplus:
         """Return the slots whose tasks run on the node."""
         return self._running.get(node_id, ())
 
-    def first(self, most: int) -> list[int]:
+    def first(self, most: int, has_data: Callable[[int], bool]) -> list[int]:
         """Return the slots to remove first, `most` at most."""
-        return list(islice(chain(self._idle.last(most), self._fullest()), most))
+        without_data = filterfalse(has_data, chain(self._idle.last(len(self)), self._fullest()))
+        with_data = filter(has_data, self._numbers.last(len(self)))
+        return list(islice(chain(without_data, with_data), most))
 
     def beyond(self, replicas: int, most: int | None = None) -> list[int]:
         """Return the slots with numbers above `replicas`, the greatest first, `most` at most."""

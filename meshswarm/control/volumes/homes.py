@@ -55,6 +55,12 @@ def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Ho
     return home if is_apart and _restarts_by_itself(state, service, slot) else together
 
 
+def has_data(state: PassState, service: Service, slot: int) -> bool:
+    """Return whether some node has volumes or paths to which the slot returns."""
+    home = _own_home(state, service, slot, service.spec.task)
+    return home is not None and (home.is_own or home.is_firm)
+
+
 def _restarts_by_itself(state: PassState, service: Service, slot: int) -> bool:
     """Return whether the slot's next task follows a crash or a reboot, and no act of a user."""
     rows = state.slots_of(service.id).rows_of((slot,))
