@@ -3,7 +3,7 @@
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.compose.default_names import NAMES, OVERRIDES
 from meshswarm.compose.diagnostics import Report
@@ -59,6 +59,8 @@ class Project:
     env_files: tuple[str, ...] = ()
     """Absolute paths of the files that replace `.env`."""
     profiles: tuple[str, ...] = ()
+    found_from: str | None = None
+    """The working folder, if its `.env` wins over that of the project, as in Compose."""
 
 
 def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read) -> Project:
@@ -72,15 +74,12 @@ def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read)
     named = asked.env_files or tuple(filter(None, environment.get(ENV_FILES, "").split(",")))
     env_files = tuple(_absolute(here, path) for path in named)
     paths = [path if path == STANDARD_INPUT else _absolute(here, path) for path in asked.files]
-    values: Mapping[str, str] = environment
     if not paths:
         values = _variables_here(here, environment, env_files, read)
         paths = _from_environment(here, values) or _found_above(here, read)
     files = tuple(file for path in paths for file in _sources(path, here, read))
     first = files[0].path
     directory = here if first == STANDARD_INPUT else posixpath.dirname(first)
-    if directory != here and not env_files:
-        environment = values  # as in Compose, `.env` of this folder wins over that of the project
     return Project(
         files=files,
         directory=directory,
@@ -88,6 +87,7 @@ def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read)
         name=asked.name,
         env_files=env_files,
         profiles=asked.profiles,
+        found_from=None if directory == here or env_files or asked.files else here,
     )
 
 
@@ -95,6 +95,9 @@ def variables_of(
     project: Project, read: Read, report: Report, decrypt: Decrypt | None = None
 ) -> Variables:
     """Return the variables of the process, and those of `.env` that the process does not have."""
+    if project.found_from is not None:
+        nearer = evolve(project, directory=project.found_from, found_from=None)
+        project = evolve(project, environment=variables_of(nearer, read, report, decrypt).values)
     outer = Variables(project.environment, Budget(), decrypt)
     found: dict[str, str] = {}
     for path in project.env_files or (posixpath.join(project.directory, ".env"),):

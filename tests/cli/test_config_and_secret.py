@@ -233,3 +233,15 @@ def test_a_deploy_that_was_cut_short_is_taken_up_again(
     object.__setattr__(client.view, "stacks", stacks.delete("shop"))
     assert deploy(client, tmp_path, "two") == 0
     assert b"two" == client.view.configs["shop_app"].data
+
+
+@pytest.mark.parametrize("kind", ["secret", "config"])
+def test_a_sops_file_is_stored_with_a_warning(client, capsys, tmp_path, kind):
+    file = tmp_path / "my pw"
+    file.write_text("PW=ENC[AES256_GCM,data:x]\nsops_mac=ENC[AES256_GCM,data:y]\n")
+    for verb in "create", "update":
+        assert main([kind, verb, "pw", str(file)], client.connect) == 0
+        advice = f"sops -d '{file}' | meshswarm secret {'update' if kind == 'secret' else 'create'}"
+        assert f"{advice} pw -" in capsys.readouterr().err
+    assert main([kind, "update", "pw", "--literal", SECRET], client.connect) == 0
+    assert capsys.readouterr().err == ""

@@ -6,6 +6,7 @@ secrets.
 
 import base64
 import os
+import shlex
 import sys
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -38,6 +39,7 @@ from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES, full_name
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.errors import Invalid, NotFound
+from meshswarm.formats.sops_files import format_of
 from meshswarm.formats.wording import age
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
@@ -121,6 +123,7 @@ def create(
     async def work(client: Client) -> None:
         command = await put(client, kind, name, content, labels, Version(0))
         _show_effects(options, (await client.propose(command)).effects)
+        _warn_of_sops(kind, name, file, content)
 
     ask(options, work)
 
@@ -195,6 +198,7 @@ def update(
         effects = (await client.propose(command)).effects
         done: tuple[tuple[str, str], ...] = ()
         if content is not None:
+            _warn_of_sops(kind, name, file, content)
             done = (await client.propose(UseNewest(kind=kind, name=name))).effects
         _show_effects(options, (*effects, *done))
         rolled = frozenset(service for service, effect in done if effect != "unchanged")
@@ -279,6 +283,16 @@ def _content(kind: FileKind, name: str, file: Path | None, literal: str | None) 
     if len(content) > most:
         raise too_large(kind, name, size if size > most else None)
     return content
+
+
+def _warn_of_sops(kind: FileKind, name: str, file: Path | None, content: bytes) -> None:
+    if format_of(content) is not None:
+        source = "FILE" if file in (None, Path("-")) else shlex.quote(str(file))
+        verb = "update" if kind is FileKind.SECRET else "create"  # the secret exists by now
+        say(
+            f"warning: {kind.value} {name} is a SOPS file, and tasks get it encrypted; "
+            f"to store its plain content: sops -d {source} | meshswarm secret {verb} {name} -"
+        )
 
 
 def _labels(pairs: Sequence[str]) -> dict[str, str]:

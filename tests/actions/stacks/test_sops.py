@@ -275,3 +275,10 @@ def test_only_a_deploy_needs_the_program(format, monkeypatch, capsys):
     assert name_of(find_project(), read) == "shop"
     assert main(["compose", "config"]) == 0
     assert "environment: PW" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("format", ["dotenv", "binary"])
+def test_encrypted_variables_of_the_working_folder_win(format, monkeypatch):
+    write(BY_VARIABLE, {".env": b"PW=old", "sub/.env": encrypted(b"PW=hunter2\n", OURS, format)})
+    monkeypatch.chdir("sub")
+    assert contents(sops.load_opened(find_project(), read, look, None)) == [b"hunter2"]
