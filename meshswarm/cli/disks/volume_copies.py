@@ -211,7 +211,8 @@ def _order(held: HeldVolumes) -> tuple[str, int, str]:
 
 
 def _service_cell(row: Row) -> str:
-    return "exists" if row["service_exists"] else "removed" if row["service"] else ""
+    name = str(row["service"])
+    return f"{name} (removed)" if name and not row["service_exists"] else name
 
 
 def _sum(sizes: Sequence[int | None]) -> int | None:

@@ -10,6 +10,13 @@ from meshswarm.actions.logs.read import LogRequest
 from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.pacing.wall_clock import now_ms
 
+
+def _tail(text: str) -> int | None:
+    if text != "all" and not text.isdecimal():
+        raise typer.BadParameter(f"{text!r} is neither a number of lines nor `all`")
+    return None if text == "all" else int(text)
+
+
 LogFollow = Annotated[
     bool, typer.Option("--follow", "-f", help="Keep printing new lines as they are written.")
 ]
@@ -18,9 +25,9 @@ LogTail = Annotated[
     typer.Option(
         "--tail",
         "-n",
-        min=0,
+        parser=_tail,
         metavar="N",
-        help="Print only this number of lines from the end of each task's log.",
+        help="Print only this number of lines from the end of each task's log, or `all`.",
     ),
 ]
 LogSince = Annotated[

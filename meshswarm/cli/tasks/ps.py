@@ -10,11 +10,15 @@ from meshswarm.cli.project.choice import folder_of, stack_of
 from meshswarm.cli.tasks import task_list
 from meshswarm.cli.terminal.complete import complete_place
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters, show_list
-from meshswarm.cli.terminal.options import Options, Output, Stale, options_of
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Format, Options, Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing
 from meshswarm.errors import NotFound
+from meshswarm.formats.wording import listed
+from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 if TYPE_CHECKING:
@@ -56,13 +60,18 @@ def ps(
 
     Example: `meshswarm ps shop`
     """
+    options = options_of(ctx, output, stale=stale)
+    is_project = ctx.parent is not None and ctx.parent.info_name == "compose"
+    stopped: list[str] = []
 
     def choose(view: View) -> Iterable[Task]:
-        if target is None and ctx.parent is not None and ctx.parent.info_name == "compose":
-            return tasks_of_stack(view, stack_of(view, folder_of()))
-        return view.tasks.values() if target is None else _tasks_of(view, target)
+        tasks, services = _chosen(view, target, is_project=is_project)
+        stopped[:] = sorted(one.spec.name for one in services if is_stopped(one.spec))
+        return tasks
 
-    show_tasks(options_of(ctx, output, stale=stale), choose, every, filters, watch=watch)
+    show_tasks(options, choose, every, filters, watch=watch)
+    if stopped and options.format in (Format.TABLE, Format.WIDE):
+        say(f"stopped: {listed(stopped)}; `meshswarm start {stopped[0]}` brings a service back")
 
 
 def show_tasks(
@@ -92,18 +101,26 @@ def tasks_of_stack(view: View, stack: str) -> list[Task]:
     return [task for task in view.tasks.values() if task.stack == stack]
 
 
-def _tasks_of(view: View, target: str) -> list[Task]:
-    """Return the tasks of the stack, service or node with this name.
+def _chosen(
+    view: View, target: str | None, *, is_project: bool
+) -> tuple[Iterable[Task], Iterable[Service]]:
+    """Return the tasks and the services of the stack, service or node that `ps` means.
 
     :raises NotFound: if there is none.
     """
+    if target is None and is_project:
+        stack = stack_of(view, folder_of())
+        return tasks_of_stack(view, stack), view.services_of(stack)
+    if target is None:
+        return view.tasks.values(), view.services.values()
     service, node = view.service_named(target), view.node_named(target)
     if service is None and target in view.stacks:
-        return tasks_of_stack(view, target)
+        return tasks_of_stack(view, target), view.services_of(target)
     if service is None and node is not None:
-        return view.tasks_on(node.id)
+        return view.tasks_on(node.id), ()
     name = full_name(view, target)
     try:
-        return view.tasks_of(view.find_service(name).id)
+        service = view.find_service(name)
     except NotFound as error:
         raise NotFound(f"there is no stack, service or node {target!r}", hint=error.hint) from None
+    return view.tasks_of(service.id), [service]

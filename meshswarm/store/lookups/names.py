@@ -16,6 +16,9 @@ def meant(text: str, names: Iterable[str], listing: str) -> str:
     known = sorted(names)
     near = [name for name in known if name.endswith(f"_{text}")][:3]
     near = near or get_close_matches(text, known, n=3, cutoff=0.75)
+    if not near:  # two swapped letters of three give a likeness of 2/3
+        short = get_close_matches(text, {name.partition("_")[2] for name in known}, 1, 0.66)
+        near = [name for name in known if name.partition("_")[2] in short][:3]
     return f"did you mean {' or '.join(near)}? {listing}" if near and text else listing
 
 

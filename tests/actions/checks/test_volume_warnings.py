@@ -177,6 +177,8 @@ def test_a_database_returns_to_its_data_after_a_renamed_volume_and_after_a_rollb
     settled(PutService(spec=crowd))
     renamed = settled(PutService(spec=database(name="shop_daten")))
     assert renamed != home
+    assert main(["volume", "ls"], client.connect) == 0
+    assert "shop_db" in capsys.readouterr().out.split()
     assert main(["volume", "ls", "-o", "json"], client.connect) == 0
     rows = json.loads(capsys.readouterr().out)
     assert [(["shop_daten"], renamed), (["shop_data"], home)] == [

@@ -158,3 +158,56 @@ def test_port_prints_the_addresses_of_one_port(shop, capsys):
     shop.view = with_task(shop.view, "a_db", 1, "n1", TaskState.RUNNING, published=published)
     capsys.readouterr()
     assert (shop("port -p a db 80"), capsys.readouterr().out) == (0, "10.0.0.1:8080\n")
+    assert shop("port -p a db 80 -o json") == 0
+    assert [row["address"] for row in json.loads(capsys.readouterr().out)] == ["10.0.0.1:8080"]
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "said"),
+    [
+        *((ps, 0, "meshswarm start shop_web") for ps in ("ps", "ps web", "compose ps")),
+        *((f"{verb} wbe", 5, "did you mean shop_web?") for verb in ("stop", "ps", "logs", "why")),
+        ("logs --tail all web", 0, ""),
+        ("logs --tail -2 web", 2, "`all`"),
+        *((f"{verb} -t 5", 2, "stop_grace_period") for verb in ("restart", "stop", "compose down")),
+        ("scale api=3", 0, "scaled to 3"),
+    ],
+)
+def test_habits_get_a_helpful_answer(shop, capsys, line, code, said):
+    assert shop("stop web") == 0
+    capsys.readouterr()
+    assert shop(line) == code
+    assert said in "".join(capsys.readouterr())
+
+
+def test_each_command_prints_its_effects_as_one_json_list(shop, capsys):
+    everyone = list(shop.specs())
+    for line, names, effect in [
+        ("up", everyone, "unchanged"),
+        ("stop web", ["web"], "stopped"),
+        ("start web", ["web"], "started"),
+        ("scale web=2", ["web"], "scaled"),
+        ("restart web", ["web"], "restarted"),
+        ("rollback web", ["web"], "rolled back to revision 1"),
+        ("rollback --to 1", everyone, "unchanged"),
+        ("build", [], ""),
+        ("pull", [], ""),
+        ("down", everyone, "removed"),
+        ("down", [], ""),
+    ]:
+        capsys.readouterr()
+        assert shop(f"{line} -o json") == 0, line
+        rows = [(row["name"], row["effect"]) for row in json.loads(capsys.readouterr().out)]
+        assert rows == [(f"shop_{name}", effect) for name in names], line
+
+
+def test_fewer_replicas_in_the_file_keep_the_crashed_one_with_its_volume(shop):
+    text = "services: {db: {image: db, volumes: ['data:/a'], scale: %d}}\nvolumes: {data: {}}"
+    Path("compose.yaml").write_text(text % 2)
+    assert shop("deploy -d -p a") == 0
+    shop.view = with_task(shop.view, "a_db", 1, "n1", TaskState.FAILED, started_at_ms=1)
+    shop.view = with_task(shop.view, "a_db", 2, "n2", TaskState.RUNNING)
+    Path("compose.yaml").write_text(text % 1)
+    assert shop("deploy -d -p a") == 0
+    tasks = running(shop.view).tasks_of(shop.view.find_service("a_db").id)
+    assert {one.slot for one in tasks if one.is_live} == {1}
