@@ -41,6 +41,21 @@ class Commit:
 
 
 @frozen(kw_only=True)
+class GitEvent:
+    """An event of a source or of one of its stacks."""
+
+    event: str
+    """The value of a `SyncOutcome`, or a word such as `paused` or `drifted`."""
+    index: int = 0
+    at_ms: int = 0
+    commit: Commit = Commit()
+    by: str = ""
+    part: str = ""
+    """The part of the stack that was changed by hand."""
+    detail: str = ""
+
+
+@frozen(kw_only=True)
 class Login:
     """How the leader and a git server recognise each other. The state has it only sealed."""
 
@@ -116,6 +131,7 @@ class GitSource:
     trouble: str = ""
     """Why the repository cannot be read; empty if it can."""
     trouble_since_ms: int = 0
+    events: tuple[GitEvent, ...] = ()
     version: Version = Version(0)
 
     @property
@@ -198,6 +214,7 @@ class GitStack:
     """The clients whose changes the attempt undoes; empty if a commit has caused the attempt."""
     held_by: str = ""
     """The client whose rollback holds until a commit changes the stack."""
+    events: tuple[GitEvent, ...] = ()
     version: Version = Version(0)
 
 

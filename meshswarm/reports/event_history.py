@@ -24,6 +24,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.backup_events import backup_events
+from meshswarm.reports.git_events import git_events
 from meshswarm.reports.pool_events import pool_events
 from meshswarm.reports.volume_transfer_events import transfer_events
 from meshswarm.reports.wording import instant, node_name, state_in_words
@@ -91,6 +92,7 @@ def past(view: View) -> list[Event]:
     found += (Event(**fields) for fields in transfer_events(None, view))
     found += (Event(**fields) for fields in backup_events(None, view))
     found += (Event(**fields) for fields in pool_events(None, view))
+    found += (Event(**fields) for fields in git_events(View(), view))
     found += _sets(View(), view)
     found += _backups(view, view.runs.values())
     for node in view.nodes.values():
@@ -122,6 +124,7 @@ def changes(before: View, after: View) -> list[Event]:
     found += (Event(**fields) for fields in transfer_events(before, after))
     found += (Event(**fields) for fields in backup_events(before, after))
     found += (Event(**fields) for fields in pool_events(before, after))
+    found += (Event(**fields) for fields in git_events(before, after))
     found += _sets(before, after)
     found += _endpoint_changes(before, after)
     found += _backups(after, (r for key, r in after.runs.items() if before.runs.get(key) != r))
@@ -140,7 +143,7 @@ def _order(event: Event) -> tuple[int, int]:
     For example a node is lost, so its tasks are lost, so new tasks replace them.
     """
     kinds = ("node", "volume", "config", "secret", "service", "stack", "rollout", "backup", "task")
-    if event.kind == "pool":
+    if event.kind in ("pool", "git"):
         return event.at_ms, -1
     if event.kind == "endpoint":
         return event.at_ms, len(kinds) + 2
@@ -158,6 +161,8 @@ def asked(at_ms: int, by: str, words: str) -> Event:
 
 def concerns(event: Event, service: Service) -> bool:
     """Return whether the event is about this service, or is a command for it or its stack."""
+    if event.kind == "git":
+        return event.stack is not None and event.stack == service.spec.stack
     if event.kind != "user":
         return service.spec.name in (event.service, *event.members)
     words = event.message.replace(":", " ").replace(";", " ").split()

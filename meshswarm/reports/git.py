@@ -1,5 +1,7 @@
 """Put git sources and their stacks into words. Texts of the repository become plain lines."""
 
+from collections.abc import Iterator
+
 from attrs import frozen
 
 from meshswarm.formats.plain_text import plain_line
@@ -10,6 +12,9 @@ from meshswarm.store.view import View
 
 NAMED_DRIFT = 5
 """How many changed parts of a stack get a sentence."""
+
+MAX_QUOTED = 72
+"""The characters of an author or subject in a sentence. An alert must have room for the reason."""
 
 _OUTCOMES = {
     SyncOutcome.PENDING: "is not deployed yet",
@@ -34,8 +39,13 @@ class Remark:
 
 def commit_line(commit: Commit) -> str:
     """Return `1a2b3c4 by Ada (Open the shop)`, or an empty text if there is no commit."""
-    author = f" by {commit.author}" if commit.author else ""
-    return plain_line(commit.short + author + (f" ({commit.subject})" if commit.subject else ""))
+    author = f" by {_short(commit.author)}" if commit.author else ""
+    return commit.short + author + (f" ({_short(commit.subject)})" if commit.subject else "")
+
+
+def _short(text: str) -> str:
+    line = plain_line(text)
+    return line if len(line) <= MAX_QUOTED else line[: MAX_QUOTED - 1] + "…"
 
 
 def source_state(view: View, source: GitSource) -> str:
@@ -71,6 +81,13 @@ def outcome_line(stack: GitStack) -> str:
     return f"{text}: {reason_line(stack.reason)}" if stack.reason else text
 
 
+def running_line(stack: GitStack) -> str:
+    """Return which commit runs in place of the stack's last one; empty if no other does."""
+    if stack.applied.id in ("", stack.commit.id):
+        return ""
+    return f"commit {commit_line(stack.applied)} {'runs' if stack.held_by else 'still runs'}"
+
+
 def drift_line(part: str, drift: Drift) -> str:
     """Return `ada changed replicas of service shop_web`, or `ada removed stack shop`."""
     verb, _, rest = drift.what.partition(" ")
@@ -78,9 +95,9 @@ def drift_line(part: str, drift: Drift) -> str:
     return plain_line(f"{drift.by} {words}").strip()
 
 
-def hold_line(stack: GitStack) -> str:
+def hold_line(by: str) -> str:
     """Return the sentence about a rollback by hand."""
-    return f"the rollback by {stack.held_by} holds until a commit changes the stack"
+    return f"the rollback by {by} holds until a commit changes the stack"
 
 
 def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
@@ -100,16 +117,15 @@ def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
 
 def stack_remarks(view: View, stack: GitStack, now_ms: int) -> list[Remark]:
     """Return why the stack differs from its last commit; nothing if it is synced."""
-    found, again = [], f"meshswarm git sync {stack.source} --force"
+    found, again = [], f"meshswarm git sync {stack.source} --force --stack {stack.name}"
     if stack.outcome.is_bad:
         hint = f"push a correction, or try this commit again: {again}"
         found.append(Remark(outcome_line(stack), hint, is_trouble=True))
     elif stack.outcome is not SyncOutcome.SUCCEEDED:
         is_stuck = stack.outcome is SyncOutcome.PENDING and bool(stack.reason)
         found.append(Remark(outcome_line(stack), is_trouble=is_stuck))
-    if stack.applied.id not in ("", stack.commit.id):
-        verb = "runs" if stack.held_by else "still runs"
-        found.append(Remark(f"commit {commit_line(stack.applied)} {verb}"))
+    if running := running_line(stack):
+        found.append(Remark(running))
     is_meant = bool(stack.held_by) or not is_followed(view, view.git_sources[stack.source])
     for part, drift in sorted(stack.drift.items())[:NAMED_DRIFT]:
         text = f"{drift_line(part, drift)} {age(drift.at_ms, now_ms)} ago"
@@ -117,8 +133,32 @@ def stack_remarks(view: View, stack: GitStack, now_ms: int) -> list[Remark]:
     if len(stack.drift) > NAMED_DRIFT:
         found.append(Remark(f"{len(stack.drift)} parts in all were changed by hand"))
     if stack.held_by:
-        found.append(Remark(hold_line(stack), f"to end it now: {again}"))
+        found.append(Remark(hold_line(stack.held_by), f"to end it now: {again}"))
     elif stack.drift and not (is_meant or stack.outcome.is_open or is_mended(view, stack)):
         hint = "" if stack.outcome.is_bad else f"to undo them now: {again}"
         found.append(Remark("the changes by hand last until a commit changes the stack", hint))
     return found
+
+
+def explained(view: View, stack: GitStack, now_ms: int) -> Iterator[str]:
+    """Yield all lines about the stack and its source, with their hints."""
+    source = view.git_sources[stack.source]
+    branch = f", branch {source.branch}" if source.branch else ""
+    yield plain_line(f"stack {stack.name} follows git source {source.name}{branch}")
+    if stack.outcome is SyncOutcome.SUCCEEDED:
+        yield outcome_line(stack)
+    for remark in (*source_remarks(view, source, now_ms), *stack_remarks(view, stack, now_ms)):
+        yield remark.text
+        if remark.hint:
+            yield f" hint: {remark.hint}"
+    yield from (f"warning: {reason_line(one)}" for one in stack.warnings)
+
+
+def troubles(view: View, now_ms: int) -> Iterator[tuple[str, Remark]]:
+    """Yield the name and the first trouble of each source and stack that has one."""
+    for name, source in sorted(view.git_sources.items()):
+        yield from ((name, one) for one in source_remarks(view, source, now_ms) if one.is_trouble)
+    for name, stack in sorted(view.git_stacks.items()):
+        if found := [one.text for one in stack_remarks(view, stack, now_ms) if one.is_trouble]:
+            text = f"stack {name} differs from git: {found[0]}"
+            yield name, Remark(text, f"meshswarm why {name}", is_trouble=True)

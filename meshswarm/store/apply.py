@@ -15,6 +15,7 @@ from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Index, Term
 from meshswarm.store.command_registry import REGISTRY, Result
 from meshswarm.store.commands import Batch, Command, Group, Simple, decode_command
+from meshswarm.store.handlers.git.events import record_events
 from meshswarm.store.handlers.git.tracking import track_stacks
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import MAX_ANSWERS, MAX_CLIENTS, ClientSession, Outcome
@@ -52,6 +53,8 @@ def apply(view: View, *, index: Index, term: Term, data: bytes) -> Applied:
         outcome = Outcome.refused(index, error)
     if view.git_stacks:
         track_stacks(transaction, view)
+    if transaction.view.git_sources:
+        record_events(transaction, view)
     return _applied(transaction, outcome)
 
 

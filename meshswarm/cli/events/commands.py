@@ -179,6 +179,8 @@ def _tables() -> tuple[Table, ...]:
         Table.RESTORES,
         Table.CONFIGS,
         Table.SECRETS,
+        Table.GIT_SOURCES,
+        Table.GIT_STACKS,
     )
 
 
