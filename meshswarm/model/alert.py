@@ -42,6 +42,10 @@ class AlertKind(Enum):
     BACKUP_OLD = "backup_old"
     BACKUP_SHRUNK = "backup_shrunk"
     DRILL_FAILED = "drill_failed"
+    GIT_UNREADABLE = "git_unreadable"
+    COMMIT_FAILED = "commit_failed"
+    COMMIT_WAITS = "commit_waits"
+    DRIFT = "drift"
 
 
 _RANKS = {kind: rank for rank, kind in enumerate(AlertKind)}
@@ -70,7 +74,7 @@ class Alert:
 
     kind: AlertKind
     subject: str
-    """The name of the node, service, job, certificate or volume."""
+    """The name of the node, service, job, certificate, volume, stack or git source."""
     message: str
     since_ms: int
     occurrence: str = ""

@@ -20,6 +20,7 @@ from meshswarm.control.services.restart import end_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.entry.routing import route, sources_of, wanted_names
+from meshswarm.features.alerts.decide.git import git_troubles
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.disk_use import DISK_LOW
 from meshswarm.model.entry import ENTRY, Certificate
@@ -67,6 +68,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Alert]:
     yield from _of_sets(view, now_ms)
     yield from _of_outages(view)
     yield from _of_backups(view, now_ms)
+    yield from git_troubles(view, now_ms)
     for job in view.jobs.values():
         run = last_result(view, job)
         if run is not None and run.phase is RunPhase.FAILED:

@@ -5,13 +5,22 @@ from attrs import evolve
 from meshswarm.control.explain import outages
 from meshswarm.features.alerts.decide.causes import Causes
 from meshswarm.features.alerts.decide.conditions import troubles
+from meshswarm.features.alerts.decide.git import is_of_commit
 from meshswarm.model.alert import LATER_KINDS, Alert, AlertKind
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.versions import WITH_CERTIFICATE_ALERTS, managers_know
 from meshswarm.store.view import Table, View
 
-TABLES = (*outages.TABLES, Table.ROLLOUTS, Table.ALERTS, Table.HTTP_ENTRIES, Table.CERTIFICATES)
+_OF_GIT = (Table.GIT_SOURCES, Table.GIT_STACKS, Table.STACKS, Table.STACK_REVISIONS)
+TABLES = (
+    *outages.TABLES,
+    Table.ROLLOUTS,
+    Table.ALERTS,
+    Table.HTTP_ENTRIES,
+    Table.CERTIFICATES,
+    *_OF_GIT,
+)
 """The tables that `firing` reads."""
 
 GATHER_MS = 10_000
@@ -31,6 +40,10 @@ AT_ONCE = 200
 def firing(view: View, now_ms: int) -> list[Alert]:
     """Return the present alerts, each with its cause, in order. This looks at every task."""
     found = {one.key: one for one in troubles(view, now_ms) if not _awaits_rollout(view, one)}
+    for key in [key for key, one in found.items() if is_of_commit(view, one)]:
+        del found[key]
+        if key in view.alerts:  # it began before the commit, and is not over
+            found[key] = view.alerts[key]
     causes = Causes(view, found, now_ms)
     alerts = (_continued(one, view.alerts.get(key), causes, now_ms) for key, one in found.items())
     return sorted(alerts, key=lambda one: one.order)

@@ -36,6 +36,10 @@ _HINTS = {
     AlertKind.BACKUP_OLD: "meshswarm backup run",
     AlertKind.BACKUP_SHRUNK: "meshswarm doctor",
     AlertKind.DRILL_FAILED: "meshswarm backup drill",
+    AlertKind.GIT_UNREADABLE: "meshswarm git inspect {}",
+    AlertKind.COMMIT_FAILED: "meshswarm why {}",
+    AlertKind.COMMIT_WAITS: "meshswarm why {}",
+    AlertKind.DRIFT: "meshswarm why {}",
 }
 _ENDS = {
     AlertKind.NODE_LOST: "node {} is no longer lost",
@@ -56,6 +60,10 @@ _ENDS = {
     AlertKind.BACKUP_OLD: "no backup is overdue any more",
     AlertKind.BACKUP_SHRUNK: "{} has its size again, or its size was accepted",
     AlertKind.DRILL_FAILED: "the drill of {} no longer fails",
+    AlertKind.GIT_UNREADABLE: "git source {} can be read again, or is no longer followed",
+    AlertKind.COMMIT_FAILED: "stack {} no longer has a bad commit",
+    AlertKind.COMMIT_WAITS: "the commit for stack {} no longer waits",
+    AlertKind.DRIFT: "stack {} matches its repository again, or no longer has to",
 }
 
 
