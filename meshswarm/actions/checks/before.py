@@ -16,6 +16,7 @@ from meshswarm.actions.checks.volume_changes import changes_held_volumes, refuse
 from meshswarm.actions.events import Tell
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups import git
 from meshswarm.store.view import Table, View
 
 TABLES = (
@@ -29,6 +30,7 @@ TABLES = (
     Table.HTTP_ENTRIES,
     Table.OWNERS,
     Table.STACKS,
+    *git.TABLES,
 )
 """The tables that the checks always need."""
 

@@ -12,6 +12,7 @@ from meshswarm.actions.checks.after import (
     warn_of_running,
     warn_of_volumes,
 )
+from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info
 from meshswarm.actions.host_paths import locate
@@ -88,6 +89,7 @@ async def _submit(
     """Return the proposed commands, and the warnings about ports."""
     async with rights_first(client, *commands):
         before.check_services(view, _new_specs(view, commands), tell)
+        check_by_hand(view, commands, tell)
     if amend is not None:
         commands = await amend(client, view, commands)
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:

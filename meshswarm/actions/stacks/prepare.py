@@ -8,6 +8,7 @@ from collections.abc import Collection
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
 from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.checks.ties import names_in
@@ -101,6 +102,8 @@ async def prepare(
     before it. The cluster does not change."""
     async with rights_first(client, PutStack(spec=loaded.spec)):
         stack = checked_stack(view, loaded, choices, tell)
+    if not choices.git_attempt:
+        check_by_hand(view, [PutStack(spec=stack)], tell)
     await check_folders(view, loaded, stack, tell)
     await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(client, view, specs_of(stack), names_in(view, stack.name), tell)

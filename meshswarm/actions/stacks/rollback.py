@@ -3,6 +3,7 @@
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.events import (
     Accepted,
@@ -112,6 +113,7 @@ async def plan_rollback(
         before.check_stack(view, spec, tell)
     said = f" ({target.note.message})" if target.note.message else ""
     tell(info(f"rolling {stack} back from stack revision {latest} to {target.number}{said}"))
+    check_by_hand(view, [command], tell)
     is_good = left is not None and left.outcome is RevisionOutcome.SUCCEEDED
     if to is None and left is not None and is_good and (names := _changed_by_hand(view, left)):
         tell(

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.actions.services.change import submit
 from meshswarm.api.docker.bodies import Json, json_of, unknown_fields
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for, version_of
@@ -142,7 +143,7 @@ async def _submit(request: Request, client: Client, view: View, command: PostSer
         return checked
 
     result = await submit(client, view, command, amend=log_in)
-    return [*warnings, *result.warnings]
+    return [*warnings, *result.warnings, *notes_by_hand(view, [command])]
 
 
 @asynccontextmanager

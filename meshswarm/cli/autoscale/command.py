@@ -6,11 +6,12 @@ from typing import Annotated, Any
 import typer
 from attrs import evolve
 
+from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.cli.autoscale import status
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.terminal.arguments import Service
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show, show_document
 from meshswarm.cli.terminal.rows import effects
@@ -25,6 +26,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import PutService
 from meshswarm.store.handlers.autoscale import scaling_of
+from meshswarm.store.lookups import git
 from meshswarm.store.view import Table
 
 NONE = "none"
@@ -143,13 +145,15 @@ async def _change(
 ) -> None:
     """Change the setting; without any change, remove it."""
 
-    view = await client.read(Table.SERVICES)
+    view = await client.read(Table.SERVICES, *git.TABLES)
     service = view.find_service(name)
     spec = evolve(service.spec, autoscale=None)
     if fields or targets:
         setting = _changed(service.spec.autoscale, fields, targets)
         spec = evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
-    outcome = await client.propose(PutService(spec=spec, version=service.version))
+    command = PutService(spec=spec, version=service.version)
+    check_by_hand(view, [command], say_notice)
+    outcome = await client.propose(command)
     show(options, effects(outcome.effects))
     for why in unmeasured(spec, has_entry=ENTRY in view.service_ids):
         say(f"warning: {spec.name}: {why}")

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.jobs import rows as job_rows
@@ -20,7 +21,7 @@ from meshswarm.cli.logs.options import (
 from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
@@ -37,6 +38,7 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.model.job import Job, Run
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command
+from meshswarm.store.lookups import git
 from meshswarm.store.topics.jobs import CancelRun, PauseJob, RemoveJob, ResumeJob, RunJob
 from meshswarm.store.view import Table, View
 
@@ -302,7 +304,9 @@ def _stop(
         from meshswarm.actions.waiting.slots import Goal
         from meshswarm.cli.terminal.progress import wait
 
-        made = make(await client.read(*_tables()))  # make all commands before proposing the first
+        view = await client.read(*_tables(), *git.TABLES)
+        made = make(view)  # make all commands before proposing the first
+        check_by_hand(view, (command for command, _ in made), say_notice)
         done = [one for command, _ in made for one in (await client.propose(command)).effects]
         show(options, effects(done))
         if not detach:

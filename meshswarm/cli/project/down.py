@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.events import Accepted, Event, Tell
 from meshswarm.actions.services import verbs
 from meshswarm.actions.services.stopping import unnamed_loss
@@ -21,6 +22,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
+from meshswarm.store.lookups import git
 from meshswarm.store.lookups.disks import TABLES
 from meshswarm.store.lookups.owners import VOLUME, Owners
 from meshswarm.store.lookups.volumes import places_of
@@ -51,7 +53,10 @@ def down(
     Example: `meshswarm down`, `meshswarm down -v -p shop`
     """
     options, folder = options_of(ctx, output), folder_of(project)
-    view = ask(options, lambda client: client.read(*TABLES, Table.STACKS, Table.OWNERS))
+    view = ask(
+        options, lambda client: client.read(*TABLES, Table.STACKS, Table.OWNERS, *git.TABLES)
+    )
+    refuse_removal(view, folder.stack)
     stack, names = folder.stack, [one.spec.name for one in view.services_of(folder.stack)]
     doomed = ask(options, partial(_volumes_of, view=view, stack=stack)) if volumes else []
     dangers = [unnamed_loss(view, names)]
