@@ -24,14 +24,14 @@ async def _do(request: Request) -> Response:
         raise NotFound("there is no such button", hint="load the page again")
     caller, fields = caller_of(request, verb.need), await fields_of(request)
     arguments = verb.arguments(fields) + (["--detach"] if verb.waits else [])
-    warnings: list[str] = []
+    said: dict[Level, list[str]] = {Level.WARNING: [], Level.NOTE: []}
 
     async def take(_: str, notice: Notice) -> None:
-        if notice.level is Level.WARNING and len(warnings) < MAX_WARNINGS:
-            warnings.append(f"Warning: {notice.text}.")
+        if notice.level in said and len(said[notice.level]) < MAX_WARNINGS:
+            said[notice.level].append(f"{notice.level.value.title()}: {notice.text}.")
 
     await run_child(backend_of(request), caller, COMMAND, {"arguments": arguments}, take)
-    message = " ".join((verb.done.format_map(fields), *warnings))
+    message = " ".join((verb.done.format_map(fields), *said[Level.WARNING], *said[Level.NOTE]))
     return JSONResponse({"message": message}, headers=HEADERS)
 
 

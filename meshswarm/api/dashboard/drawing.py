@@ -50,6 +50,7 @@ class Kind(Enum):
     EVENTS = "events"
     SECRETS = "secrets"
     USERS = "users"
+    GIT = "git"
     ADD_NODE = "add-node"
     TOP = "top"
     """Only the top line, for pages that draw their content themselves."""

@@ -77,6 +77,9 @@ VERBS: Mapping[str, Verb] = {
         question="Remove {stack}? Its services and jobs stop. Its revisions, configs and secrets "
         "are deleted, so no rollback can undo this. Its named volumes stay.",
     ),
+    "git-sync": Verb("git sync {source}", "The leader looks for a new commit of {source}."),
+    "git-pause": Verb("git pause {source}", "{source} is paused.", waits=False),
+    "git-resume": Verb("git resume {source}", "{source} is followed again.", waits=False),
     "job-run": Verb("job run {job}", "{job} runs."),
     "job-pause": Verb("job pause {job}", "The schedule of {job} is paused.", waits=False),
     "job-resume": Verb("job resume {job}", "The schedule of {job} goes on.", waits=False),

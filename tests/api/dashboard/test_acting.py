@@ -18,12 +18,17 @@ from meshswarm.cli.main import app
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
+from meshswarm.store.commands import PutService
+from meshswarm.store.topics.git import PutSource
 from tests.support.dev import is_alive, process_service
+from tests.support.following import source_spec
+from tests.support.git_world import spec_of
 from tests.support.http_api import free_address, new_client, new_secret, on_socket, serving
 from tests.support.managers import idle_service, managers, until
 from tests.support.patience import PATIENCE_S
 
 FIELDS = {
+    "source": "repo",
     "volume": "v",
     "service": "web",
     "job": "j",
@@ -204,3 +209,16 @@ async def test_a_child_has_neither_variables_nor_home_of_the_manager(tmp_path, m
         await script.run()
     assert "DOCKER_CONFIG" not in script.results[0]
     assert "/dev/null" == script.results[0]["HOME"]
+
+
+@pytest.mark.slow
+async def test_buttons_steer_a_git_source_and_a_change_by_hand_gets_its_note(tmp_path):
+    async with as_client(tmp_path, SHOP_ONLY) as (manager, backend, http):
+        await manager.propose(PutSource(spec=source_spec("shop", url=str(http.base_url.join("r")))))
+        await manager.propose(PutService(spec=spec_of("a")))
+        for verb, state in {"pause": (True, 2), "resume": (False, 3), "sync": (False, 4)}.items():
+            answer = await http.post(f"/ui/do/git-{verb}", data={"source": "repo"})
+            source = backend.view.git_sources["repo"]
+            assert (200, *state) == (answer.status_code, source.is_paused, source.asked)
+        answer = await http.post("/ui/do/service-rm", data={"service": "shop_web"})
+        assert "Note: stack shop follows git source repo" in answer.json()["message"]

@@ -11,6 +11,7 @@ from meshswarm.actions.stacks.addresses import Address
 from meshswarm.api.dashboard.lists import page as tables
 from meshswarm.api.dashboard.lists.choice import list_page
 from meshswarm.api.dashboard.lists.routes import address_links
+from meshswarm.api.dashboard.models.overview import answer
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import Backup, Part, PartKind
@@ -20,11 +21,13 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.store.commands import PutStack
 from meshswarm.store.persistent_map import Map
+from meshswarm.store.topics.git import PauseSource
 from meshswarm.store.view import View
 from tests.support import routed
 from tests.support.browser import DESK, PHONE, browsing
 from tests.support.clusters_shown import LED, calm
 from tests.support.dev import dev_cluster, process_service
+from tests.support.git_world import GitWorld
 from tests.support.http_api import free_address, login_path
 from tests.support.set_world import A, SetWorld
 from tests.support.stage import staged
@@ -70,6 +73,16 @@ def with_routes() -> View:
     )
 
 
+def with_git() -> GitWorld:
+    """Return a stack with drift and a refused commit, whose source cannot be read."""
+    world = GitWorld("1a2b3c4d5e6f")
+    world.scale(2)
+    world.run(8)
+    world.refuse("9f8e7d6c5b4a", "compose.yml:4: service web has no image", author=MARKUP)
+    world.poll(trouble="the server did not answer within 30 s")
+    return world
+
+
 def sections(view, kind, access=ADMIN, **choice):
     page = list_page(Scene(surveyed(view, view.clock_ms), LED), kind, access, **choice)
     return {one.title: one for one in page.sections}
@@ -96,6 +109,29 @@ def test_callers_read_only_what_their_role_and_stacks_allow():
     foreign = sections(view, "stack", OTHER_STACK, name="shop", revision=1)
     assert ["Services", "Revisions"] == list(foreign)
     assert [] == foreign["Revisions"].rows
+
+
+def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
+    world = with_git()
+    shown = sections(world.view, "stack", name="shop")
+    assert "no image; commit 1a2b3c4 by Ada (Change) still" in str(shown["Last commits"].rows[0])
+    assert "eve changed replicas" in str(shown["Changes by hand"].rows[0])
+    assert "1a2b3c4d5e by Ada" in shown["Revisions"].rows[0].cells
+    (row,) = shown["Git sources"].rows
+    assert ("Sync", "Pause") == (row.button.label, row.second_button.label)
+    assert [True, False, False] == [row.button.is_for(one) for one in (ADMIN, VIEWER, OTHER_STACK)]
+    world.propose(PauseSource(name="repo"))
+    (row,) = sections(world.view, "git")["Git sources"].rows
+    assert ("meshswarm git resume repo", None) == (row.button.command, row.second_button)
+
+
+def test_a_stack_whose_first_commit_was_refused_has_a_page_and_is_on_the_overview():
+    world = GitWorld()
+    world.refuse("a")
+    assert "differs from git: refused" in str(sections(world.view, "stacks")["Stacks"].rows[0])
+    assert "no image" in str(sections(world.view, "stack", name="shop")["Last commits"].rows[0])
+    (said,) = answer(Scene(surveyed(world.view, world.now_ms), LED), [])
+    assert str(said) == "shop is out of step with git."
 
 
 def test_a_volume_names_its_copies_its_backup_and_a_lost_node():
@@ -153,8 +189,10 @@ async def test_each_list_answers_fits_a_phone_and_refuses_in_words(tmp_path, chr
         await page.goto(await login_path(stage.manager, "ada", ADMIN))
         await page.wait_for_url("/ui/")
         view = evolve(view, members=stage.backend.view.members)
+        others = {"routes": with_routes(), "git": with_git().view}
         for path, words in {
             "routes": "There is no valid certificate for shop.example.org.",
+            "git": MARKUP,
             "stacks": "The cluster has 1 stack.",
             "stacks/shop": MARKUP,
             "volumes": "b (whole)",
@@ -163,7 +201,7 @@ async def test_each_list_answers_fits_a_phone_and_refuses_in_words(tmp_path, chr
             "add-node": "meshswarm node add",
             "events": "shop_api",
         }.items():
-            stage.view = with_routes() if path == "routes" else view
+            stage.view = others.get(path, view)
             await page.goto(f"/ui/{path}")
             await expect(page.locator("main")).to_contain_text(words)
             await check_looks(page, path.rpartition("/")[2])

@@ -5,7 +5,7 @@ from typing import Any
 
 from attrs import evolve
 
-from meshswarm.api.dashboard.lists import cluster, routes, stacks, volumes
+from meshswarm.api.dashboard.lists import cluster, git, routes, stacks, volumes
 from meshswarm.api.dashboard.lists.page import (
     ListPage,
     Reading,
@@ -25,6 +25,7 @@ LISTS: Mapping[str, Callable[[Reading], ListPage | None]] = {
     "events": cluster.events_page,
     "secrets": cluster.secrets_page,
     "users": cluster.users_page,
+    "git": git.git_page,
     "add-node": cluster.add_node_page,
 }
 """The model for each value of `Kind` that is a page of tables."""

@@ -34,6 +34,8 @@ def events_page(reading: Reading) -> ListPage:
             name = Link(one.name, service_link(one.service).address)
         elif one.kind in ("node", "stack"):
             name = host_link(one.name) if one.kind == "node" else stack_link(one.name)
+        elif one.kind == "git":
+            name = stack_link(one.stack) if one.stack else Link(one.name, "/ui/git")
         rows.append(Row((name, ago(one.at_ms), one.kind, one.words)))
     says = Sentence(Tone.OK, (f"The cluster remembers {counted(len(rows), 'event')}.",))
     note = "The search narrows this list. `meshswarm cluster log` shows who changed what."

@@ -36,6 +36,7 @@ class Row:
     cells: Sequence[Cell]
     tone: Tone = Tone.OK
     button: Button | None = None
+    second_button: Button | None = None
 
     @property
     def parts(self) -> tuple[tuple[Part, ...], ...]:

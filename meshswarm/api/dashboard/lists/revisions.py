@@ -9,6 +9,7 @@ from meshswarm.actions.stacks.spec_changes import is_confidential
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import Reading, Row, Section, ago
 from meshswarm.api.dashboard.models.words import Link, Tone, stack_link
+from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.access import AccessRole
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.plain import without_defaults
@@ -27,6 +28,8 @@ def revision_sections(reading: Reading) -> Iterator[Section]:
     kept = revisions_of(view, name)[::-1]
     if not kept:
         why = "This stack has no revision yet. Its next `meshswarm deploy` makes one."
+        if name in view.git_stacks:
+            why = "This stack has no revision yet. Its next good commit makes one."
         if name in view.stacks and view.stacks[name].revision:
             why = "Your key is limited to other stacks, so it cannot read these revisions."
         yield Section("Revisions", note=why)
@@ -60,9 +63,9 @@ def _row(view: View, revision: StackRevision, *, is_latest: bool) -> Row:
         Link(f"{number} (present)" if is_latest else str(number), address),
         ago(revision.created_at_ms),
         revision.by or ("the cluster" if revision.restores else ""),
-        note.commit[:10],
+        " by ".join(filter(None, (note.commit[:10], plain_line(revision.origin.author)))),
         revision.outcome.value.replace("_", " "),
-        "; ".join(filter(None, (restores, note.message, revision.reason))),
+        plain_line("; ".join(filter(None, (restores, note.message, revision.reason)))),
     )
     if is_latest:
         return Row(cells, _TONES.get(revision.outcome, Tone.OK))

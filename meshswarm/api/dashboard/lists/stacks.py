@@ -5,6 +5,7 @@ from urllib.parse import urlencode
 
 from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.api.dashboard.buttons import Button
+from meshswarm.api.dashboard.lists.git import commit_row, git_sections
 from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
 from meshswarm.api.dashboard.lists.revisions import revision_sections
 from meshswarm.api.dashboard.lists.routes import address_links
@@ -22,6 +23,7 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
     stack_link,
 )
+from meshswarm.reports.git import stack_state
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.lookups.backups import data_in
@@ -33,7 +35,7 @@ def stacks_page(reading: Reading) -> ListPage:
     view, rows = reading.view, []
     for name in sorted(stack_names(view)):
         states, stack = _states(reading, name), view.stacks.get(name)
-        tone, state = _verdict(states)
+        tone, state = _verdict(reading, name, states)
         deployed = (str(stack.revision or ""), ago(stack.updated_at_ms)) if stack else ("", "")
         rows.append(Row((stack_link(name), str(len(states)), state, *deployed), tone))
     rows = worst_first(rows)
@@ -50,8 +52,8 @@ def stacks_page(reading: Reading) -> ListPage:
 
 
 def stack_names(view: View) -> set[str]:
-    """Return all stacks, including those that only their services name."""
-    return {*view.stacks, *view.services_by_stack}
+    """Return all stacks, including those that only their services or a git source name."""
+    return {*view.stacks, *view.services_by_stack, *view.git_stacks}
 
 
 def stack_page(reading: Reading) -> ListPage | None:
@@ -61,7 +63,7 @@ def stack_page(reading: Reading) -> ListPage | None:
         return None
     states, jobs = _states(reading, name), jobs_of(view, name)
     own = {state.name for state in states} | {job.spec.name for job in jobs}
-    tone, verdict = _verdict(states)
+    tone, verdict = _verdict(reading, name, states)
     has = f"{name} has {counted(len(states), 'service')}."
     logs = Link("Search its logs", f"/ui/logs?{urlencode({'of': name})}")
     events = Link("read its events", f"/ui/events?{urlencode({'q': name})}")
@@ -78,6 +80,7 @@ def stack_page(reading: Reading) -> ListPage | None:
             ("Job", "Schedule"),
             [Row((job_link(job.spec.name), next_run(job))) for job in jobs],
         ),
+        *(git_sections(reading, [name]) if name in view.git_stacks else ()),
         volume_section(view, [one for one in data_in(view) if own.intersection(one.services)]),
         *revision_sections(reading),
     ]
@@ -94,9 +97,12 @@ def _states(reading: Reading, stack: str) -> list[ServiceState]:
     return sorted(own, key=lambda state: list(Condition).index(state.condition))
 
 
-def _verdict(states: Sequence[ServiceState]) -> tuple[Tone, str]:
-    """Return the tone of the worst services, and a sentence that names them."""
+def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> tuple[Tone, str]:
+    """Return the tone of the worst services, and a sentence that names them; else git's trouble."""
     if not states or (worst := states[0].condition) is Condition.QUIET:
+        row = reading.view.git_stacks.get(stack)
+        if row is not None and commit_row(reading, row).tone is Tone.WARN:
+            return Tone.WARN, f"{stack} differs from git: {stack_state(row)}."
         return Tone.OK, "No service is in trouble."
     names = [state.name for state in states if state.condition is worst]
     word = "short of replicas" if worst is Condition.SHORT else worst.value

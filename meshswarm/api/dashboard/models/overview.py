@@ -22,6 +22,7 @@ from meshswarm.api.dashboard.models.survey import Scene, Survey
 from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
 from meshswarm.api.dashboard.models.words import (
     Age,
+    Link,
     Part,
     Sentence,
     Stress,
@@ -37,8 +38,10 @@ from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.alert import ON_HOLD
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Reason
+from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
 from meshswarm.store.lookups import backups
+from meshswarm.store.view import View
 
 MANY = 40
 """With more services, the quiet ones are only counted for each stack."""
@@ -167,7 +170,7 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         for condition in (Condition.DOWN, Condition.SHORT, Condition.FAILING)
         if survey.counts[condition]
     ]
-    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey)
+    of_hosts = about_hosts(hosts, scene.quorum) + _about_jobs(survey) + about_git(survey.view)
     if outage := tell_mass_outage(survey.view):
         of_hosts.insert(0, Sentence(Tone.WARN, (as_sentence(outage),)))
     if stuck := [state.outage for state in survey.listed if state.outage and state.outage.is_total]:
@@ -212,6 +215,14 @@ def _about_jobs(survey: Survey) -> list[Sentence]:
     if len(jobs) > 1:
         return [Sentence(Tone.WARN, ("The jobs ", *names, " are ", Stress("failing"), "."))]
     return [Sentence(Tone.WARN, ("The job ", *names, *predicate(one))) for one in jobs.values()]
+
+
+def about_git(view: View) -> list[Sentence]:
+    """Return a sentence if a git source, or a stack that follows one, is in trouble."""
+    names = dict.fromkeys(name for name, _ in git.troubles(view, view.clock_ms))
+    links = listed([Link(name, "/ui/git") for name in names])
+    lead = (*links, " is " if len(names) == 1 else " are ", Stress("out of step"), " with git.")
+    return [Sentence(Tone.WARN, lead)] if names else []
 
 
 def _about_backups(survey: Survey) -> list[Sentence]:

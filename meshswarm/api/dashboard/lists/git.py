@@ -1,0 +1,70 @@
+"""Show git sources and their stacks. Texts of a repository stand only in cells, which are plain."""
+
+from collections.abc import Iterator, Sequence
+
+from meshswarm.api.dashboard.buttons import Button
+from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
+from meshswarm.api.dashboard.models.overview import about_git
+from meshswarm.api.dashboard.models.words import Sentence, Tone, counted, stack_link
+from meshswarm.model.git import GitSource, GitStack
+from meshswarm.reports import git as words
+from meshswarm.store.lookups.git import is_followed
+
+
+def git_page(reading: Reading) -> ListPage:
+    """Return the page of all sources and their stacks."""
+    view = reading.view
+    has = f"The cluster has {counted(len(view.git_sources), 'git source')}."
+    says = about_git(view) or [Sentence(Tone.OK, (has,))]
+    return ListPage(says, [*git_sections(reading, sorted(view.git_stacks))])
+
+
+def git_sections(reading: Reading, names: Sequence[str]) -> Iterator[Section]:
+    """Yield the sources, the last commits and the drift of these stacks."""
+    view = reading.view
+    stacks = [view.git_stacks[name] for name in names]
+    sources = [view.git_sources[name] for name in sorted({one.source for one in stacks})]
+    yield Section(
+        "Git sources",
+        ("Source", "Repository", "Newest commit", "State"),
+        worst_first([_source_row(reading, one) for one in sources]),
+        "" if sources else "`meshswarm git add URL` deploys each new commit of a repository.",
+    )
+    heads = ("Stack", "Source", "State", "When", "Outcome")
+    yield Section("Last commits", heads, worst_first([commit_row(reading, one) for one in stacks]))
+    drift = [
+        Row((stack_link(stack.name), ago(one.at_ms), words.drift_line(part, one)))
+        for stack in stacks
+        for part, one in sorted(stack.drift.items())
+    ]
+    yield Section("Changes by hand", ("Stack", "When", "Change"), drift)
+
+
+def _source_row(reading: Reading, source: GitSource) -> Row:
+    stacks = [folder.stack for folder in source.spec.folders]
+    # The caller needs all these stacks, so a button names one that the caller lacks, if any.
+    stack = next((one for one in stacks if one not in reading.access.stacks), stacks[0])
+
+    def button(verb: str) -> Button:
+        fields = {"source": source.name}
+        return Button(verb=f"git-{verb}", label=verb.title(), fields=fields, stack=stack)
+
+    place = source.spec.url + (f" ({source.branch})" if source.branch else "")
+    cells = (source.name, place, words.commit_line(source.commit))
+    state = words.source_state(reading.view, source)
+    if not is_followed(reading.view, source):
+        return Row((*cells, state), Tone.OFF, button("resume" if source.is_paused else "pause"))
+    state += f": {words.reason_line(source.trouble)}" if source.trouble else ""
+    tone = Tone.WARN if source.trouble else Tone.OK
+    return Row((*cells, state), tone, button("sync"), button("pause"))
+
+
+def commit_row(reading: Reading, stack: GitStack) -> Row:
+    """Return the row with the outcome of the stack's last commit."""
+    tone = Tone.MOVE if stack.outcome.is_open else Tone.OK
+    if any(one.is_trouble for one in words.stack_remarks(reading.view, stack, 0)):
+        tone = Tone.WARN
+    held = words.hold_line(stack.held_by) if stack.held_by else ""
+    said = "; ".join(filter(None, (words.outcome_line(stack), words.running_line(stack), held)))
+    state = words.stack_state(stack)
+    return Row((stack_link(stack.name), stack.source, state, ago(stack.since_ms), said), tone)
