@@ -100,6 +100,8 @@ class ManagerStatus:
     """The time of this manager's clock when it answered, or None if an older manager answers."""
     unreached: Mapping[str, str] = Factory(dict)
     """The other managers to which this one has no connection, with the reasons."""
+    git_programs: Mapping[str, bool] = Factory(dict)
+    """The programs that the git sources need, and whether this manager's host has each."""
 
 
 @frozen(kw_only=True)

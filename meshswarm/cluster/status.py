@@ -1,5 +1,6 @@
 """Report the status of a manager for `cluster status`. This works without a quorum."""
 
+import shutil
 from collections.abc import Mapping
 
 from attrs import asdict
@@ -14,6 +15,7 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.store.view import View
 
 
 def manager_status(
@@ -79,7 +81,16 @@ def manager_status(
         "clock_ms": clock_ms,
         "unlock_key": unlock_key,
         "unreached": _unreached(endpoint, membership),
+        "git_programs": git_programs(driver.feed.view),
     }
+
+
+def git_programs(view: View) -> dict[str, bool]:
+    """Return the programs that the git sources need, and whether this host has each."""
+    logins = [source.spec.login for source in view.git_sources.values()]
+    names = ["git", "setpriv"] if logins else []
+    names += ["ssh"] if any(login and login.deploy_key for login in logins) else []
+    return {name: shutil.which(name) is not None for name in names}
 
 
 def _unreached(endpoint: Endpoint, membership: Membership) -> dict[str, str]:

@@ -99,6 +99,9 @@ def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_rest
     with hosts_of_one_machine(tmp_path / "hosts", use_release, **release) as hosts:
         dev, name = hosts.dev, NAMES[0]
         dev.deploy(process_service(replicas=3))
+        for words in ("why t_web", "events", "status", "alert status", "stack history t"):
+            assert "git" not in dev.run(*words.split()).split()  # they ask for unknown tables
+        dev.run("service", "scale", "t_web=3")
         pids = {task["runtime_id"] for task in dev.tasks("t_web")}
         assert hosts.stop(name) == 0
         hosts.settings, hosts.wrapper = PATIENT, []

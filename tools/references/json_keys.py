@@ -352,7 +352,7 @@ SECTIONS = (
         {
             "at": "When it happened",
             "kind": "`task`, `endpoint`, `service`, `rollout`, `node`, `pool`, `volume`, `backup`, "
-            "`stack`, `config`, `secret` or `user`",
+            "`stack`, `config`, `secret`, `git` or `user`",
             "name": "What it happened to; for `user`, who asked",
             "event": "What happened",
             "id": "Id of the object",
@@ -404,14 +404,15 @@ SECTIONS = (
     ),
     Section(
         "Explanation of a service",
-        "`why`; for a job, `run` of the document",
-        [*fields_of(WhyReport), *keys_of(why.traffic_document)],
+        "`why`; for a job, `run` of the document; for a stack, each of its `services`",
+        [*fields_of(WhyReport), *keys_of(why.traffic_document), *keys_of(why.git_document)],
         {
             "desired": "Slots that the service should have",
             "healthy": "Slots that run and are healthy, or have completed",
             "summary": "The state in sentences",
             "slots": "The other slots",
             "traffic": "Where its traffic goes, in sentences; not for a job",
+            "git": "Commit, outcome and drift in sentences; only if its stack follows git",
         },
     ),
     Section(

@@ -1,12 +1,14 @@
 """`meshswarm cluster`: show managers and log, change the leader, and back up the state."""
 
+import asyncio
 from contextlib import aclosing
 from typing import Annotated
 
 import typer
 
-from meshswarm.answers import Elected, LogLine
+from meshswarm.answers import Answer, Elected, LogLine
 from meshswarm.calls.attempts import denied
+from meshswarm.calls.status_request import STATUS_S
 from meshswarm.cli.backup.commands import backup
 from meshswarm.cli.backup.restore import restore
 from meshswarm.cli.cluster import join_tokens, lock
@@ -30,8 +32,11 @@ from meshswarm.cli.terminal.output import (
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.terminal.tables import hanging
 from meshswarm.client import Client
-from meshswarm.errors import KeyRefused
+from meshswarm.errors import KeyRefused, MeshswarmError
 from meshswarm.ids import Index
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.git import troubles
+from meshswarm.store.lookups import git
 from meshswarm.store.view import Table
 
 app = typer.Typer(
@@ -60,13 +65,15 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     """
     options = options_of(ctx, output)
     doubt_managers()
-    answers = ask(options, lambda client: client.statuses())
+    answers, of_git = ask(options, _statuses)
     if answers and all(isinstance(answer.error, KeyRefused) for answer in answers):
         raise denied([f"{answer.name} ({answer.address})" for answer in answers])
     leader = cluster_status.leader_of(answers)
     show(options, cluster_status.cluster_status(answers))
     if leader is not None and leader.brake:
         say(f"warning: {leader.brake}")
+    for text in of_git:
+        say(f"warning: {text}")
     for here, there, index in cluster_status.differences(answers):
         say(f"warning: {here} found that the state of {there} differs, up to entry {index}")
     if options.format is Format.WIDE:
@@ -79,6 +86,20 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     if options.format is Format.WIDE:
         print()
         show(options, cluster_status.peer_progress(leader))
+
+
+async def _statuses(client: Client) -> tuple[list[Answer], list[str]]:
+    """Return the answers of the managers, and the troubles of git sources if there are any."""
+    answers = await client.statuses()
+    leader = cluster_status.leader_of(answers)
+    if leader is None or not leader.git_programs:
+        return answers, []
+    try:
+        async with asyncio.timeout(STATUS_S):
+            view = await client.read(*git.TABLES)
+    except (MeshswarmError, TimeoutError):
+        return answers, ["the leader did not report the git sources; try `meshswarm git ls`"]
+    return answers, [f"{one.text}\n hint: {one.hint}" for _, one in troubles(view, now_ms())]
 
 
 @app.command("log")

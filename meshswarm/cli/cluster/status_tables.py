@@ -227,7 +227,7 @@ def _manager_row(answer: Answer) -> Row:
     if status is None:
         error = "" if answer.error is None else answer.error.message
         blank = dict.fromkeys(field.name for field in attrs.fields(ManagerStatus))
-        maps = ("mesh", "differing", "voters", "unreached")
+        maps = ("mesh", "differing", "voters", "unreached", "git_programs")
         unknown: dict[str, object] = {"peers": [], **{name: {} for name in maps}}
         return {**blank, **unknown, "name": answer.name, "address": answer.address, "error": error}
     known = plain(status)

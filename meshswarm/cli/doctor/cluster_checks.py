@@ -17,11 +17,12 @@ from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_p
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import copies_in_lines, findings
 from meshswarm.errors import KeyRefused
-from meshswarm.formats.wording import count, first_few
+from meshswarm.formats.wording import count, first_few, listed
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.reports import git
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -62,7 +63,18 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
     yield from check_data([task for task in facts.tasks if task.service_name not in down])
     yield from check_backups(facts.view, facts.now_ms)
     yield from check_standbys(facts)
+    yield from check_git(facts)
     yield from check_room(facts)
+
+
+def check_git(facts: ClusterFacts) -> Iterator[Finding]:
+    """Judge the git sources, their stacks, and whether each manager could follow them."""
+    for status in filter(None, (answer.status for answer in facts.answers)):
+        if missing := sorted(name for name, has in status.git_programs.items() if not has):
+            what = f"{status.name} cannot follow git sources when it leads"
+            yield warning("git", f"{what}; install {listed(missing)} there", status.name)
+    for _, one in git.troubles(facts.view, facts.now_ms):
+        yield warning("git", one.text, hint=one.hint)
 
 
 def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
-from meshswarm.control.explain.outages import TABLES
+from meshswarm.control.explain import outages
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
 from meshswarm.pacing.wall_clock import now_ms
@@ -18,6 +18,8 @@ from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
+
+TABLES = (*outages.TABLES, Table.GIT_SOURCES, Table.GIT_STACKS)
 
 READ_S = 3.0
 """The time for reading the nodes. Without a leader nobody answers."""

@@ -20,12 +20,14 @@ from meshswarm.control.explain.ways_out import without_ways
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.control.explain.why import why as explain
 from meshswarm.control.explain.why_job import why_job
+from meshswarm.errors import NotFound
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
 from meshswarm.model.service import Service
 from meshswarm.model.task import TaskState
 from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports import git
 from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
 
@@ -44,7 +46,8 @@ def why(
     service: Annotated[
         str | None,
         typer.Argument(
-            help="The name of the service or job, or the beginning of a service's id.",
+            help="The name of a service, a job or a stack that follows git, "
+            "or the beginning of a service's id.",
             metavar="[SERVICE|JOB]",
             autocompletion=complete_service_or_job,
             show_default="all services of this folder's project",
@@ -60,6 +63,9 @@ def why(
     For a job, the command shows the next scheduled time, which scheduled runs were skipped and why,
     and the state of the last run. A single run is named `JOB-NUMBER`.
 
+    For a stack that follows git, and for its services, the command shows the last commit, its
+    outcome, and the changes by hand.
+
     Example: `meshswarm why shop_web`
     """
     options = options_of(ctx, output, stale=stale)
@@ -68,15 +74,65 @@ def why(
 
     async def look(client: Client) -> list[tuple[dict[str, object], list[str]]]:
         view = await client.read()
-        names = services_in(view, None) if service is None else [full_name(view, service)]
+        if stack := _git_stack(view, service):
+            return [await _of_stack(client, view, stack, options.format)]
+        names = services_in(view, None) if service is None else [_named(view, service)]
         return [await _explained(client, view, name, options.format) for name in names]
 
     found = ask(options, look)
     if options.format in (Format.JSON, Format.YAML):
         documents = [document for document, _ in found]
         show_document(options, documents if service is None else documents[0])
-    elif texts := ["\n".join(lines) for _, lines in found if lines]:
+        return
+    texts = ["\n".join(lines) for _, lines in found if lines]
+    if found and options.format is not Format.NAME and (of_git := found[0][0].get("git")):
+        texts.append("\n".join(cast("list[str]", of_git)))  # all services are of one stack
+    if texts:
         print(*texts, sep="\n" if options.format is Format.NAME else "\n\n")
+
+
+def _git_stack(view: View, name: str | None) -> str | None:
+    """Return the stack that follows git, if it is meant and not its services."""
+    if name is None:
+        name = folder_of().stack
+        is_other = name in view.stacks
+    else:
+        is_other = name in view.service_ids or name in view.job_ids
+    return name if name in view.git_stacks and not is_other else None
+
+
+def _named(view: View, text: str) -> str:
+    """Return the full name. Raise `NotFound` if git may explain why the service is missing."""
+    name = full_name(view, text)
+    if name not in view.service_ids and name not in view.job_ids:
+        for row in view.git_stacks.values():
+            if name.startswith(f"{row.name}_") and (state := git.stack_state(row)) != "synced":
+                raise NotFound(
+                    f"there is no service {name!r}; stack {row.name} follows git, and is {state}",
+                    hint=f"meshswarm why {row.name}",
+                )
+    return name
+
+
+async def _of_stack(
+    client: Client, view: View, stack: str, form: Format
+) -> tuple[dict[str, object], list[str]]:
+    """Return the explanations of all services of a stack that follows git."""
+    names = [one.spec.name for one in view.services_of(stack) if not one.spec.mode.is_job]
+    found = [await _explained(client, view, name, form) for name in names]
+    gap = [] if form is Format.NAME else [""]
+    lines = [line for _, some in found for line in (*gap, *some)][len(gap) :]
+    if gap and stack not in view.stacks:
+        lines.append(f"stack {stack} does not run")
+    services = [document for document, _ in found]
+    return {"stack": stack, "services": services, **git_document(view, stack)}, lines
+
+
+def git_document(view: View, stack: str | None) -> dict[str, list[str]]:
+    """Return the sentences about the stack's git source; nothing if it follows none."""
+    if (row := view.git_stacks.get(stack or "")) is None:
+        return {}
+    return {"git": list(git.explained(view, row, now_ms()))}
 
 
 async def _explained(
@@ -95,7 +151,8 @@ async def _explained(
         lines += (_name(report, slot) for slot in report.slots)
     if is_read and traffic.get("traffic"):
         lines += ["", *traffic["traffic"]]
-    return cast("dict[str, object]", plain(of_job or report)) | traffic, lines
+    of_git = git_document(view, (job or view.find_service(name)).spec.stack)
+    return cast("dict[str, object]", plain(of_job or report)) | traffic | of_git, lines
 
 
 def traffic_document(view: View, service: Service) -> dict[str, Any]:

@@ -25,6 +25,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.stack_revision import StackRevision
+from meshswarm.reports.git import outcome_line
 from meshswarm.reports.plain import plain, without_defaults
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
@@ -41,6 +42,7 @@ def revision_row(revision: StackRevision) -> Row:
         "created": instant(revision.created_at_ms),
         "by": revision.by or None,
         "commit": revision.note.commit or None,
+        "author": revision.origin.author or None,
         "message": revision.note.message,
         "restores": revision.restores or None,
         "outcome": revision.outcome.value,
@@ -83,10 +85,13 @@ def history(
     options = options_of(ctx, output)
 
     async def make(_: Client, view: View) -> Listing:
-        return _listing(view, stack)
+        listing, row = _listing(view, stack), view.git_stacks.get(stack)
+        if row is not None and row.outcome.is_bad and not row.revision and not watch:
+            say(f"note: {outcome_line(row)}")  # this commit has made no revision
+        return listing
 
     if revision is None:
-        show_list(options, HISTORY, make, filters=filters, watch=watch)
+        show_list(options, (*HISTORY, Table.GIT_STACKS), make, filters=filters, watch=watch)
         return
     if filters or watch:
         raise typer.BadParameter("--filter and --watch are for the list; leave REVISION out")
@@ -98,7 +103,8 @@ def history(
 
 def _listing(view: View, stack: str) -> Listing:
     if stack not in view.stacks:
-        raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+        hint = f"meshswarm why {stack}" if stack in view.git_stacks else "meshswarm stack ls"
+        raise NotFound(f"there is no stack {stack!r}", hint=hint)
     rows = [revision_row(one) for one in revisions_of(view, stack)]
     empty = f"stack {stack} has no revisions; its next `meshswarm deploy` makes one"
     if view.stacks[stack].revision and not rows:
@@ -116,6 +122,7 @@ def _listing(view: View, stack: str) -> Listing:
         ),
         Column("BY", lambda row: row["by"] or ("the cluster" if row["restores"] else None)),
         Column("COMMIT", lambda row: str(row["commit"] or "")[:SHORT_COMMIT] or None),
+        *([Column("AUTHOR", "author")] if any(row["author"] for row in rows) else []),
         Column("OUTCOME", lambda row: str(row["outcome"]).replace("_", " "), is_kept=True),
         Column("MESSAGE", partial(_notes, rows), is_note=True),
     )
