@@ -138,10 +138,7 @@ def _why_no_poll(source: GitSource, payload: bytes) -> str:
         return ""
     if push["ref"] != f"refs/heads/{source.branch}":
         return f"the source follows only the branch {source.branch}"
-    # A poll that is under way may record a commit which this push has just taken back.
-    is_settled = source.answered >= source.asked and not source.trouble
-    is_known = is_settled and push.get("after") == source.commit.id
-    return "the cluster has this commit" if is_known else ""
+    return ""
 
 
 def _answer(status: int, message: str) -> Response:

@@ -95,7 +95,7 @@ async def test_webhooks_without_news_write_no_log_entry(tmp_path):
     async with sending(tmp_path) as sender:
         ping = {"X-GitHub-Event": "ping", "X-Hub-Signature-256": f"sha256={sender.signed('{}')}"}
         assert await sender.post("{}", ping) == 200
-        for body in (push("known"), push(branch="x"), urlencode({"payload": push(branch="x")})):
+        for body in (push(branch="x"), urlencode({"payload": push(branch="x")})):
             assert await sender.post(body) == 200
         assert await sender.polls() == 0
         await sender.manager.propose(PauseSource(name="repo"))

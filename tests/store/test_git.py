@@ -222,6 +222,15 @@ def test_a_wrong_source_is_refused(fields):
         Log().do(git.PutSource(spec=source_spec("a", **fields)))
 
 
+def test_of_two_changes_of_a_source_at_the_same_time_the_second_is_refused():
+    log = Log()
+    seen = (log.view.git_sources["repo"].spec,)
+    log.do(git.PutSource(spec=source_spec("shop", "blog"), replaces=seen))
+    for replaces in (seen, ()):
+        with pytest.raises(Conflict, match="meanwhile"):
+            log.do(git.PutSource(spec=source_spec("shop", "wiki"), replaces=replaces))
+
+
 def test_a_stack_follows_one_source():
     with pytest.raises(Conflict, match="follows the git source repo"):
         Log().do(git.PutSource(spec=source_spec("shop", name="second")))

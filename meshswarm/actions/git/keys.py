@@ -13,7 +13,7 @@ from meshswarm.model.git_messages import HOOKS, KEYS, LOGIN, PORT, HookPort, Key
 
 _NO_PORT = (
     "no manager takes webhooks from other hosts, unless a proxy passes them on; on a manager, "
-    'set `listen = "0.0.0.0:8443"` under `[http]` in its settings, and restart it'
+    'set `listen = "0.0.0.0:4780"` under `[http]` in its settings, and restart it'
 )
 _OWN_AUTHORITY = (
     "git servers do not know the cluster's own authority, which signs the port's certificate; "

@@ -71,7 +71,7 @@ async def add_source(
     name, old = spec.name, view.git_sources.get(spec.name)
     asked = LoginRequest(source=name, url=spec.url, change=login)
     spec = evolve(spec, login=await sealed_login(client, asked))
-    outcome = await client.propose(PutSource(spec=spec))
+    outcome = await client.propose(PutSource(spec=spec, replaces=(old.spec,) if old else ()))
     tell(info(f"git source {name}: {outcome.effects[0][1]}"))
     for notice in _notices(view, old.spec if old else None, spec, login):
         tell(notice)
@@ -152,7 +152,9 @@ async def remove_source(client: Client, name: str, stacks: Sequence[str], tell: 
     if unknown := [one for one in stacks if one not in _stacks(spec)]:
         raise NotFound(f"git source {name} has no stack {unknown[0]!r}", hint="meshswarm git ls")
     outcome = await client.propose(
-        PutSource(spec=without_stacks(spec, stacks)) if stacks else RemoveSource(name=name)
+        PutSource(spec=without_stacks(spec, stacks), replaces=(spec,))
+        if stacks
+        else RemoveSource(name=name)
     )
     for one in stacks or _stacks(spec):
         if one in view.stacks:

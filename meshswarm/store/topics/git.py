@@ -13,6 +13,8 @@ class PutSource:
     """Add or change a source. Stacks that it no longer names stay, but no longer follow it."""
 
     spec: SourceSpec
+    replaces: tuple[SourceSpec, ...] | None = None
+    """If given, the spec that the source must still have; empty if the source must be new."""
 
 
 @frozen(kw_only=True)

@@ -108,7 +108,7 @@ async def test_keys_are_printed_with_and_without_a_source(tmp_path, git):
 
 
 async def test_keys_names_the_port_of_a_manager_and_its_certificate(tmp_path, git, monkeypatch):
-    port = HookPort(origin="https://n1.example:8443")
+    port = HookPort(origin="https://n1.example:4780")
     monkeypatch.setattr("meshswarm.node.leader_features.HookPort", lambda: port)
     async with following(tmp_path) as world:
         await git(world, "add", world.server.url(), "-d")

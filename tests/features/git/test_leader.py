@@ -135,11 +135,11 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
 async def test_a_stack_that_was_deployed_by_hand_loses_neither_services_nor_data(tmp_path):
     async with following(tmp_path) as git:
         await git.manager.propose(PutStack(spec=stack_of(web="scale: 0", db="scale: 0")))
-        bound = stack_of(name="blog", web="scale: 0, volumes: ['/home/blog/data:/data']")
+        bound = stack_of(name="blog", web="scale: 0, volumes: ['/srv/blog/data:/data']")
         await git.manager.propose(PutStack(spec=bound))
         before = git.view.services
         git.server.commit({SHOP: idle_stack(), BLOG: idle_stack(1, "volumes: ['./data:/data']")})
         await git.add("shop", "blog")
         assert "the repository lacks shop_db" in git.row().reason
-        assert "write /home/blog/data:/data" in git.row("blog").reason
+        assert "write /srv/blog/data:/data" in git.row("blog").reason
         assert git.view.services == before

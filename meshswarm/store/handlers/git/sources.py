@@ -89,6 +89,8 @@ def put_source(transaction: Transaction, command: PutSource) -> Effects:
     old = view.git_sources.get(spec.name)
     if old is not None and old.spec == spec:
         return ((spec.name, "unchanged"),)
+    if command.replaces not in (None, (old.spec,) if old else ()):
+        raise Conflict(f"somebody else changed git source {spec.name} meanwhile", hint="try again")
     had = stacks_of(view, old) if old else []
     names = [folder.stack for folder in spec.folders]
     for row in had:
