@@ -12,7 +12,7 @@ from tests.support.git_server import git_server
 from tests.support.managers import OPS_PEER, managers, until
 
 
-def idle_stack(version=1, more=""):
+def idle_stack(version: int = 1, more: str = "") -> str:
     """A Compose file that needs no node."""
     return f"services:\n  web: {{image: 'app:{version}', pull_policy: never, scale: 0, {more}}}\n"
 
