@@ -37,6 +37,7 @@ PARTS = {
         "volume-moves",
         "rollouts",
         "revisions",
+        "git",
         "health",
         "logs",
         "jobs",
