@@ -237,7 +237,7 @@ def test_every_list_can_be_filtered_watched_and_read_by_programs(
 
 def test_those_are_all_the_lists_there_are() -> None:
     expected = (
-        "alert backup client cluster config entry image job ls network node ps registry secret "
+        "alert backup client cluster config entry git image job ls network node ps registry secret "
         "service stack volume"
     )
     assert set(expected.split()) == {path.split()[1] for path, _ in lists()}
