@@ -7,7 +7,7 @@ has ended.
 
 from collections.abc import Collection
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, key_of
@@ -17,14 +17,16 @@ from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.ids import Version
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.apply import apply_command
-from meshswarm.store.lookups.stack_revisions import latest_revision
+from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.lookups.stack_revisions import last_succeeded, latest_revision, revisions_of
 from meshswarm.store.topics.stack_revisions import RevertStack, SettleRevision
 from meshswarm.store.view import View
 
@@ -77,7 +79,7 @@ def settle_revisions(state: PassState) -> None:
 
 def _settle(state: PassState, revision: StackRevision) -> None:
     name, version = revision.spec.name, revision.version
-    proven = frozenset(revision.proven)
+    proven = _proven(state.view, revision)
     verdicts = [_of_service(state, revision, spec, proven) for spec in revision.spec.services]
     verdict = min(verdicts, key=lambda one: _WORST_FIRST.index(one.outcome), default=_DONE)
     if verdict is _UNDECIDED or (revision.outcome is RevisionOutcome.FAILED and verdict != _DONE):
@@ -95,6 +97,20 @@ def _settle(state: PassState, revision: StackRevision) -> None:
             return
         reason = f"the stack was not rolled back, since {refusal.message}; {reason}"
     state.do(SettleRevision(name=name, version=version, outcome=verdict.outcome, reason=reason))
+
+
+def _proven(view: View, revision: StackRevision) -> set[str]:
+    """Return the services of the last good revision, except those that were created anew since."""
+    good = last_succeeded(revisions_of(view, revision.spec.name)) or revision
+    services = filter(None, map(view.service_named, revision.proven))
+    return {one.spec.name for one in services if one.created_at_ms <= good.created_at_ms}
+
+
+def _has_task(service: Service, revision: StackRevision, task: TaskSpec) -> bool:
+    """Return whether the service has this task, with any contents of external files."""
+    own = {(file.kind, file.name) for file in revision.files if file.is_own}
+    files = (u if (u.kind, u.source) in own else evolve(u, version=Version(0)) for u in task.files)
+    return is_as_asked(evolve(task, files=tuple(files)), service.spec.task)
 
 
 def _is_migrating(view: View, revision: StackRevision) -> bool:
@@ -128,7 +144,7 @@ def _of_service(
     rollout, run = state.view.rollouts.get(service.id), state.view.runs.get(service.id)
     if rollout is not None and _was_reverted(revision, spec, service, rollout):
         return _Verdict(RevisionOutcome.FAILED, f"{spec.name} was rolled back: {rollout.message}")
-    if service.spec.task != spec.task:
+    if not _has_task(service, revision, spec.task):
         return _Verdict(RevisionOutcome.SUPERSEDED, f"{spec.name} was changed by itself")
     if run is not None and run.phase is RunPhase.FAILED:
         why = f"job {spec.name} failed: {run.message}"
@@ -147,7 +163,7 @@ def _was_reverted(
     if not rollout.phase.goes_back or rollout.reason not in _FAILURES:
         return False
     was_restarted = not revision.restores and rollout.started_at_ms > revision.created_at_ms
-    return was_restarted or service.spec.task != spec.task
+    return was_restarted or not _has_task(service, revision, spec.task)
 
 
 def _of_rollout(
