@@ -122,6 +122,8 @@ class GitSource:
     """The newest commit that the leader has read."""
     is_read: bool = False
     """False until the leader has read the folders of the present spec."""
+    unread: tuple[str, ...] = ()
+    """The stacks of that commit which the leader must read again, such as for lack of `sops`."""
     edition: int = 0
     """The log index of the last change of spec or commit. Results of earlier polls are refused."""
     asked: int = 0
@@ -185,6 +187,17 @@ class Drift:
 
 
 @frozen(kw_only=True)
+class Overridden:
+    """The fields of a drifted `GitStack` before a commit. They return with `fallback`."""
+
+    fallback: int
+    baseline: int
+    deployed: bytes
+    drift: Mapping[str, Drift]
+    held_by: str
+
+
+@frozen(kw_only=True)
 class GitStack:
     """A stack that follows a folder of a git repository."""
 
@@ -208,6 +221,11 @@ class GitStack:
     """The commit of the stack's latest revision; without an id after a deploy by hand."""
     baseline: int = 0
     """The revision against which drift is found: the source's last one, or the rollback from it."""
+    deployed: bytes = b""
+    """The fingerprint that the source has deployed last."""
+    replaced: Mapping[str, bytes] = Factory(dict)
+    """The digests of the contents that the pending attempt has replaced, by `KIND/NAME`."""
+    overridden: Overridden | None = None
     drift: Mapping[str, Drift] = Factory(dict)
     """By the changed part, such as `service shop_web` or `stack shop`."""
     mending: str = ""
@@ -223,6 +241,7 @@ class Reading:
     """What a commit has in the folder of one stack."""
 
     fingerprint: bytes
+    """Empty if the leader cannot read the folder now, through no fault of the commit."""
     outcome: SyncOutcome = SyncOutcome.PENDING
     reason: str = ""
 
@@ -238,3 +257,8 @@ def reason_of(error: MeshswarmError) -> str:
     width = (MAX_TEXT - len("\n".join(head + tail))) // max(1, len(details)) - 1
     lines = "\n".join([*head, *(line[:width] for line in details), *tail]).splitlines()
     return "\n".join("".join(c if c.isprintable() else " " for c in line) for line in lines)
+
+
+def summary_of(reason: str) -> str:
+    """Return the reason without its details, which may quote the value of a variable."""
+    return reason.partition("\n")[0]

@@ -71,6 +71,8 @@ class StackRevision:
     by: str = ""
     """The name of the client's key; empty for a rollback that the cluster began."""
     created_at_ms: int
+    found_at_ms: int = 0
+    """If the revision only records the stack as a commit found it: when that commit became due."""
     restores: int = 0
     """The revision to which this one has returned; 0 for a deploy."""
     fallback: int = 0

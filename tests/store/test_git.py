@@ -13,6 +13,7 @@ from meshswarm.model.stack_revision import RevisionNote, RevisionOutcome
 from meshswarm.store import commands
 from meshswarm.store.apply import apply
 from meshswarm.store.command_access import check_command
+from meshswarm.store.guards.variables import readable_view
 from meshswarm.store.handlers.stack_revisions import KEPT_REVISIONS
 from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.lookups.git import is_mended
@@ -139,17 +140,66 @@ def test_a_bad_commit_is_undone_and_tried_again_only_by_force():
     assert log.row.outcome is SyncOutcome.PENDING
 
 
-def test_the_files_of_a_superseded_attempt_are_taken_back():
+@pytest.mark.parametrize(
+    "ending",
+    [
+        lambda log: log.poll("e"),
+        lambda log: git.ReportAttempt(stack="shop", attempt=log.row.attempt, is_refused=True),
+        lambda _: git.PauseSource(name="repo"),
+        lambda _: git.RemoveSource(name="repo"),
+    ],
+)
+def test_the_files_of_commits_that_never_ran_are_taken_back(ending):
     log = Log()
-    log.do(log.poll("c"), commands.PutConfig(name="shop_page", data=b"new"), by="git@repo")
-    log.do(log.poll("d"), by="")
+    log.rotate("shop_page", b"by hand")
+    for name in "cd":
+        log.do(log.poll(name), by="")
+        log.do(commands.PutConfig(name="shop_page", data=name.encode()), by="git@repo")
+    log.do(ending(log), by="")
+    assert log.view.configs["shop_page"].data == b"by hand"
+
+
+def test_a_late_file_of_a_former_leader_is_taken_back_but_not_that_of_a_user():
+    log = Log()
+    stored = commands.PutConfig(name="shop_page", data=b"from git")
+    log.do(stored, by="git@repo")
     assert (log.view.configs["shop_page"].data, log.drift) == (b"old", {})
+    log.do(log.poll("c"), stored, by="git@repo")
+    log.rotate("shop_page", b"by hand")
+    log.do(log.poll("d"), by="")
+    assert log.view.configs["shop_page"].data == b"by hand"
+
+
+def test_a_hold_outlasts_a_bad_commit_its_revert_and_a_failed_reading():
+    log = Log()
+    log.do(commands.RollBackService(service_id=log.id, revision=1))
+    held = log.drift
+    log.do(log.poll("c"), commands.PutConfig(name="shop_page", data=b"c"), by="git@repo")
+    log.deploy("c")
+    log.end(RevertStack, reason="it crashes")
+    log.do(log.poll("d", content="b"), by="")
+    unread = git.Found(branch="main", commit=Commit(), readings={"shop": Reading(fingerprint=b"")})
+    log.do(evolve(log.poll("e"), found=unread), by="")
+    assert log.view.services[log.id].spec.task.command == ("a",)
+    assert log.view.configs["shop_page"].data == b"old"
+    assert (log.row.held_by, log.drift, log.row.outcome) == ("ada", held, SyncOutcome.SUPERSEDED)
+    assert decode_view(encode_view(log.view)) == log.view
+
+
+def test_a_viewer_gets_no_details_of_a_refusal():
+    log = Log()
+    log.do(log.poll("c"))
+    log.do(git.ReportAttempt(stack="shop", attempt=log.row.attempt, reason="1 error\nhunter2"))
+    row = readable_view(log.view, Access(role=AccessRole.VIEW)).git_stacks["shop"]
+    assert (row.reason, "hunter2" in repr(row)) == ("1 error", False)
 
 
 def test_drift_names_each_part_with_its_author_until_it_is_undone():
     log = Log()
     log.do(commands.PutService(spec=web("x", replicas=3)))
     log.do(commands.PutService(spec=service("shop_more", 1)), by="bob")
+    log.do(commands.PutConfig(name="external", data=b"new"), by="bob")
+    log.do(commands.UseNewest(kind=FileKind.CONFIG, name="external"), by="bob")
     added = {"service shop_more": ("added", "bob")}
     assert log.drift == {"service shop_web": ("changed command, replicas", "ada"), **added}
     log.do(commands.PutService(spec=stopped(web("b"))))

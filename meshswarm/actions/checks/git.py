@@ -51,6 +51,11 @@ def _fate(view: View, row: GitStack, command: Command) -> str:
     source = view.git_sources[row.source]
     is_posted_back = isinstance(command, PostService) and command.back_to
     if is_posted_back or isinstance(command, RollBackStack | commands.RollBackService):
+        if row.outcome is SyncOutcome.PENDING and row.commit.id and not row.mending:
+            return (
+                f"commit {row.commit.short} is pending, and will replace this rollback; "
+                f"`meshswarm git pause {row.source}` stops that"
+            )
         return "a rollback holds until a commit changes the stack"
     if _will_be_mended(view, row):
         return (

@@ -14,10 +14,11 @@ from meshswarm.actions.stacks.changes import removed_by
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.revisions import HISTORY
+from meshswarm.actions.standby.snapshots import NoSnapshot
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import Conflict, Unavailable
+from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
 from meshswarm.formats.wording import listed
 from meshswarm.model.git import Folder, GitStack
 from meshswarm.model.resolve import Resolve
@@ -57,7 +58,10 @@ async def deploy_folder(
         # Once the stack is known to be this folder's, a commit may rename all its services.
         replace=bool(row.baseline and (loaded.spec.services or loaded.spec.jobs)),
     )
-    await deploy(client, loaded, choices, wait_s=None, tell=tell)
+    try:
+        await deploy(client, loaded, choices, wait_s=None, tell=tell)
+    except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
+        raise Unavailable(error.message, details=error.details) from error
 
 
 def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:

@@ -1,7 +1,6 @@
 """Find out what a commit has for one stack, without a cluster."""
 
 import hashlib
-import os
 from pathlib import Path
 
 from meshswarm.actions.git.checkout import load_folder
@@ -18,8 +17,8 @@ def read_folder(root: Path, folder: Folder, identity: str, key: bytes) -> Readin
             return Reading(fingerprint=fingerprint(loaded, key))
         outcome = SyncOutcome.MISSING
         reason = f"the commit has no Compose file at {path}; nothing was removed"
-    except Unavailable as error:  # such as a missing program: the deploy tries again
-        return Reading(fingerprint=os.urandom(16), reason=reason_of(error))
+    except Unavailable as error:  # such as a missing program
+        return Reading(fingerprint=b"", reason=reason_of(error))
     except MeshswarmError as error:
         outcome, reason = SyncOutcome.REFUSED, reason_of(error)
     digest = hashlib.blake2b(reason.encode(), digest_size=16).digest()

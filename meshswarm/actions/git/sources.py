@@ -90,7 +90,8 @@ async def add_source(
     try:
         await synced(client, name, (), wait_s, tell)
     except Unreadable as error:
-        if old is None and not key:
+        was_read = git.find_source(await client.read(*git.TABLES), name).commit.id
+        if old is None and not key and not was_read:
             await client.propose(RemoveSource(name=name))
             error.details = (
                 *error.details[:-1],

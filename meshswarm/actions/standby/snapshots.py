@@ -27,8 +27,14 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot, RestoreSnapshot
 from meshswarm.store.view import Table, View
 
+BEFORE_DEPLOY = "before a deploy"
+
 TAKE_S = 30.0
 """How long an owner may take for a snapshot."""
+
+
+class NoSnapshot(Conflict):
+    """A deploy cannot take its snapshot now."""
 
 
 async def keep(client: Client, view: View, row: VolumeSet, command: KeepSnapshot) -> str:
@@ -116,9 +122,9 @@ async def before_deploy(
     for row in sets_of_stack(view, stack.name):
         try:
             if keeps_standby(row, [*stack.services, *(job.service for job in stack.jobs)]):
-                await _before_release(client, view, row, stack.name, "before a deploy", tell)
+                await _before_release(client, view, row, stack.name, BEFORE_DEPLOY, tell)
         except (Conflict, Denied, NotFound) as error:
-            raise Conflict(
+            raise NoSnapshot(
                 f"no service was changed, since {row.title} gets no snapshot to return to",
                 details=[error.message, *error.details],
                 hint="try again, or deploy with --no-snapshot",
@@ -169,7 +175,8 @@ def snapshots_for(
     """
     found = []
     # A set outlasts `stack rm`, after which the numbers of revisions begin again.
-    began_ms = {one.number: one.created_at_ms for one in revisions_of(view, stack.name)}
+    revisions = revisions_of(view, stack.name)
+    began_ms = {one.number: one.created_at_ms for one in revisions}
     for row in sets_of_stack(view, stack.name):
         own = {
             one.stack_revision: one
@@ -177,6 +184,13 @@ def snapshots_for(
             if one.stack == stack.name
             and one.is_taken
             and one.at_ms >= began_ms.get(one.stack_revision, math.inf)
+        }
+        own |= {
+            revision.number: one
+            for revision in revisions
+            for one in row.kept
+            if one.is_taken and one.label == BEFORE_DEPLOY
+            if 0 < revision.found_at_ms <= one.at_ms <= revision.created_at_ms
         }
         if number not in own or not keeps_standby(row, stack.services):
             raise Conflict(

@@ -23,7 +23,9 @@ class SourceRole(Enum):
 
 Url = Annotated[
     str,
-    typer.Argument(metavar="URL", help="The repository, as `git clone` takes it, without a login."),
+    typer.Argument(
+        metavar="URL", help="The address of the repository, without a password or token."
+    ),
 ]
 Name = Annotated[
     str | None,
@@ -50,7 +52,7 @@ Paths = Annotated[
         "--path",
         metavar="[STACK=]FOLDER",
         help="Deploy this folder or Compose file as a stack, which is named after the folder "
-        "unless you name it. Repeat it for more stacks. Earlier folders stay.",
+        "unless you name it. Repeat it for more stacks. Folders that you added before are kept.",
         show_default="the top of the repository",
     ),
 ]
@@ -103,8 +105,8 @@ AllStacks = Annotated[
     bool | None,
     typer.Option(
         "--all-stacks/--own-stacks",
-        help="Give the source the right to all stacks, or only to its own and to those that "
-        "--stack names in this command.",
+        help="Let the source change all stacks. --own-stacks limits it again, and drops the "
+        "rights of earlier --stack options.",
         show_default="own-stacks",
     ),
 ]
@@ -131,8 +133,8 @@ HostKey = Annotated[
     typer.Option(
         "--host-key",
         metavar="SHA256:...",
-        help="Trust only the SSH key of the server that has this fingerprint. This also accepts a"
-        " key that has changed.",
+        help="Trust only the SSH key of the server that has this fingerprint. If that key"
+        " changes, give its new fingerprint here.",
         show_default="the keys at the first contact",
     ),
 ]

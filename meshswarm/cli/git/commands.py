@@ -190,8 +190,8 @@ def sync(
         bool,
         typer.Option(
             "--force",
-            help="Also deploy again the stacks that have failed, have drifted or are held by a "
-            "rollback, or else those of --stack.",
+            help="Deploy failed, drifted and held stacks again. With --stack, deploy those stacks "
+            "whatever their state.",
         ),
     ] = False,
     stacks: Stacks = None,
@@ -201,7 +201,7 @@ def sync(
 ) -> None:
     """Look for a new commit now, and wait until it is deployed.
 
-    If the last commit of a stack is bad, the exit code is the one that `deploy` would have.
+    The command fails if a stack's last commit is bad, with exit code 9 after a rollback.
 
     Example: `meshswarm git sync apps`
     """

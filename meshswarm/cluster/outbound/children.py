@@ -92,7 +92,7 @@ async def run_work(
             async with asyncio.timeout(work.seconds), link:
                 await _read(child, work, take)
         finally:
-            if child.returncode is None:
+            if child.returncode is None or not child.stdout.at_eof():
                 with suppress(ProcessLookupError):  # `child.kill` would reap it before asyncio does
                     os.killpg(child.pid, signal.SIGKILL)
             await child.stdout.read()  # the pipe closes only once it is empty

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.docker_objects import PostedService
+from meshswarm.model.git import GitStack, summary_of
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.feed import Delta
@@ -96,11 +97,17 @@ def _wording(wording: str) -> str:
     return json.dumps([one for one in json.loads(wording) if '"Env"' not in json.dumps(one)])
 
 
+def _git_stack(row: GitStack) -> GitStack:
+    events = tuple(evolve(one, detail=summary_of(one.detail)) for one in row.events)
+    return evolve(row, reason=summary_of(row.reason), events=events)
+
+
 HIDING: Mapping[Table, Callable[[Any], object]] = {
     Table.SERVICES: lambda row: evolve(row, spec=_spec(row.spec)),
     Table.REVISIONS: lambda row: evolve(row, task=_task(row.task)),
     Table.JOBS: lambda row: evolve(row, spec=evolve(row.spec, service=_spec(row.spec.service))),
     Table.POSTED_SERVICES: _posted,
     Table.STACK_REVISIONS: _stack_revision,
+    Table.GIT_STACKS: _git_stack,
 }
-"""The tables whose rows contain specs, each with the function that hides the values in a row."""
+"""The tables whose rows have or quote specs, each with the function that hides the values."""

@@ -10,7 +10,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
-from meshswarm.model.git import SyncOutcome
+from meshswarm.model.git import GitStack, Overridden, SyncOutcome
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -20,11 +20,13 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.store.commands import PutConfig, PutSecret, PutStack
 from meshswarm.store.handlers import configs, files, rollouts, services
+from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.standby import takeovers
 from meshswarm.store.lookups.git import due_stack
 from meshswarm.store.lookups.stack_revisions import (
     content_digest,
     find_revision,
+    kept_file,
     last_succeeded,
     latest_revision,
     restored_spec,
@@ -65,6 +67,9 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
         row = (before.secrets if kind == FileKind.SECRET.value else before.configs).get(file)
         if row is None or row.version != version:
             raise _overtaken(f"somebody else changed {kind} {file} meanwhile", name)
+    if command.git_attempt:
+        _record_present(transaction, due_stack(before, name, command.git_attempt))
+        before = evolve(transaction.view)
     effects = services.put_stack(transaction, command)
     if command.note is None:
         return effects
@@ -78,6 +83,41 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     return effects
 
 
+def _record_present(transaction: Transaction, row: GitStack) -> None:
+    """Give a working stack a revision as it is now, if it has changed since its last good one.
+
+    So the undoing of a bad commit brings back no version or secret that a user has replaced.
+    """
+    view = transaction.view
+    stack, latest = view.stacks.get(row.name), latest_revision(view, row.name)
+    present = [one for one in view.services_of(row.name) if not services.is_of_job(view, one)]
+    moving = filter(None, (view.rollouts.get(one.id) for one in present))
+    is_good = latest is None or latest.outcome is RevisionOutcome.SUCCEEDED or row.held_by
+    if not stack or not is_good or any(r.is_under_way and not r.phase.goes_back for r in moving):
+        return
+    spec = StackSpec(
+        name=row.name,
+        services=tuple(one.spec for one in present),
+        jobs=tuple(one.spec for one in jobs_of(view, row.name)),
+        configs=tuple(name for name in stack.configs if name in view.configs),
+        secrets=tuple(name for name in stack.secrets if name in view.secrets),
+    )
+    note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
+    made = _revision(transaction, spec, evolve(note, message="with the changes by hand"))
+    contents = {(file.kind, file.name, file.version): file for file in made.files}
+    for file in (one for one in made.files if one.is_own):
+        digest = row.replaced.get(pin_key(file.kind, file.name))
+        if (old := kept_file(view, file.kind, file.name, digest)) is not None:
+            del contents[file.kind, file.name, file.version]
+            contents[old.kind, old.name, old.version] = old
+    made = evolve(made, files=tuple(contents.values()), origin=row.applied, by="")
+    good = last_succeeded(revisions_of(view, row.name))
+    if good is None or _gist(good) != _gist(made):
+        _record(
+            transaction, evolve(made, outcome=RevisionOutcome.SUCCEEDED, found_at_ms=row.since_ms)
+        )
+
+
 def _from_git(transaction: Transaction, attempt: int, revision: StackRevision) -> StackRevision:
     """Record that the attempt makes this revision, and return the revision with its commit.
 
@@ -88,6 +128,16 @@ def _from_git(transaction: Transaction, attempt: int, revision: StackRevision) -
     row = due_stack(view, revision.spec.name, attempt)
     if transaction.by != view.git_sources[row.source].client:
         raise Conflict(f"only git source {row.source} can apply its commits")
+    if row.drift:
+        was = Overridden(
+            fallback=revision.fallback,
+            baseline=row.baseline,
+            deployed=row.deployed,
+            drift=row.drift,
+            held_by=row.held_by,
+        )
+        row = evolve(row, overridden=was)
+    row = evolve(row, deployed=row.fingerprint, replaced={})
     row = evolve(row, outcome=SyncOutcome.DEPLOYING, reason="", since_ms=view.clock_ms)
     row = evolve(row, revision=number, baseline=number, drift={}, held_by="")
     transaction.put_row(Table.GIT_STACKS, row.name, row)

@@ -41,6 +41,6 @@ def due_stack(view: View, stack: str, attempt: int) -> GitStack:
     row = view.git_stacks.get(stack)
     if row is not None and (row.attempt, row.outcome) == (attempt, SyncOutcome.PENDING):
         source = view.git_sources[row.source]
-        if source.is_read and is_followed(view, source):
+        if source.is_read and stack not in source.unread and is_followed(view, source):
             return row
     raise Conflict(f"this commit is no longer due for stack {stack}", hint="meshswarm git ls")

@@ -8,11 +8,16 @@ from attrs import evolve
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
-from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret
+from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.job import RunPhase
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.stack_revision import RevisionOutcome, StackRevision, stack_revision_key
+from meshswarm.model.stack_revision import (
+    RevisionFile,
+    RevisionOutcome,
+    StackRevision,
+    stack_revision_key,
+)
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.stopped import started
 from meshswarm.store.view import View
@@ -137,6 +142,16 @@ def secrets_brought_back(
     present = (use for row in view.services_of(revision.spec.name) for use in row.spec.task.files)
     own = (file.use for file in revision.files if file.is_own)
     return sorted({*replaced_secrets(view, wanted, present), *replaced_secrets(view, own, ())})
+
+
+def kept_file(view: View, kind: FileKind, name: str, digest: bytes | None) -> RevisionFile | None:
+    """Return the content with this digest as a stack's own file; None if no revision keeps it."""
+    if digest and (newest := view.file(kind, name)) is not None:
+        for version in sorted(view.pins.get(pin_key(kind, name), ())):
+            file = RevisionFile(kind=kind, name=name, version=version, digest=digest, is_own=True)
+            if (content := view.content(file.use)) and content_digest(kind, content) == digest:
+                return evolve(file, labels=newest.labels)
+    return None
 
 
 def content_digest(kind: FileKind, row: Config | Secret | KeptFile) -> bytes:

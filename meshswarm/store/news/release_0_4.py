@@ -109,7 +109,7 @@ NEWS |= News(
 
 NEWS |= News(
     classes=frozenset({git.GitSource, git.SourceSpec, git.Folder, git.SealedLogin, git.Commit})
-    | {git.GitStack, git.GitEvent, git.SyncOutcome, git.Drift, git.Reading}
+    | {git.GitStack, git.GitEvent, git.SyncOutcome, git.Drift, git.Overridden, git.Reading}
     | {Found, *get_args(GitCommand)},
     tables=frozenset({Table.GIT_SOURCES, Table.GIT_STACKS}),
 )

@@ -48,6 +48,11 @@ class Found:
     commit: Commit
     readings: Mapping[str, Reading]
 
+    @property
+    def unread(self) -> tuple[str, ...]:
+        """Return the stacks that must be read again."""
+        return tuple(sorted(name for name, one in self.readings.items() if not one.fingerprint))
+
 
 @frozen(kw_only=True)
 class RecordPoll:

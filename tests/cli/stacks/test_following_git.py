@@ -91,7 +91,7 @@ def test_commands_show_a_refused_commit_as_text(run, words):
     world.refuse("b", f"{HOSTILE}\nforged", author=HOSTILE, subject=HOSTILE)
     said = run(world, words)
     assert "commit b by <!channel>" in said
-    assert "taken>; forged" in said
+    assert ("taken>; forged" in said) == (words != "alert status")
     assert said.replace("\n", "").replace("\t", "").isprintable()
 
 
@@ -115,7 +115,7 @@ def test_events_outlast_their_states_and_reach_a_reader_that_lags():
     world.scale(4)
     world.propose(MendDrift(stack="shop", version=world.row.version))
     world.push("b")
-    world.propose(RollBackStack(name="shop", to=1, builds_on=3), "eve")
+    world.propose(RollBackStack(name="shop", to=1, builds_on=4), "eve")
     world.refuse("c")
     world.run(1)
     world.propose(PauseSource(name="repo"), "eve")

@@ -151,7 +151,7 @@ def test_a_rollback_by_hand_and_a_long_build_do_not_alert():
 
 def test_a_commit_stays_text_in_a_chat_and_leaves_room_for_the_reason():
     world = Alerted()
-    world.refuse("a", f"{HOSTILE}\nno image", author=HOSTILE * 9, subject=HOSTILE * 9)
+    world.refuse("a", f"{HOSTILE}; no image\nhunter2", author=HOSTILE * 9, subject=HOSTILE * 9)
     text = json.loads(notification_json("prod", world.sent[0], Payload.SLACK))["text"]
     assert text.startswith("[prod] FIRING: stack shop: commit a by &lt;!channel&gt;")
     assert text.endswith("; no image; try `meshswarm why shop`")

@@ -1,13 +1,17 @@
 """The leader follows a real git server, with real child processes."""
 
 import asyncio
+import os
 import shutil
 
 import pytest
 
 from meshswarm.errors import Unavailable
 from meshswarm.features.git.decide import polls
+from meshswarm.features.git.leader import workers
+from meshswarm.features.git.leader.keys import AGE
 from meshswarm.features.git.leader.workers import Workers
+from meshswarm.formats.age_keys import recipient_of
 from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
 from meshswarm.store.commands import PutStack
@@ -17,6 +21,8 @@ from meshswarm.store.topics.git import PauseSource, RemoveSource
 from tests.support.following import following, idle_stack
 from tests.support.managers import until
 from tests.support.one_host import stack_of
+from tests.support.sops import encrypted
+from tools.rig import sops
 
 pytestmark = pytest.mark.slow
 
@@ -143,3 +149,38 @@ async def test_a_stack_that_was_deployed_by_hand_loses_neither_services_nor_data
         assert "the repository lacks shop_db" in git.row().reason
         assert "write /srv/blog/data:/data" in git.row("blog").reason
         assert git.view.services == before
+
+
+async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkeypatch):
+    deploy = Workers.deploy
+
+    async def late(self, source, root, folder, *more):
+        await until(lambda: "waits for the builds" in str(git.view.git_stacks))
+        if folder.stack == "shop" and "shop_page" not in str(git.row("blog").events):
+            raise Unavailable("no node can build")
+        await deploy(self, source, root, folder, *more)
+
+    monkeypatch.setattr(Workers, "deploy", late)
+    monkeypatch.setattr(workers, "MAX_DEPLOYS", 1)
+    monkeypatch.setattr(workers, "QUIET_WAIT_S", 0)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
+    async with following(tmp_path) as git:
+        file = idle_stack(1, "configs: [page]") + "configs:\n  page: "
+        git.server.commit({SHOP: file + "{content: x}"})
+        git.server.commit({BLOG: file + "{external: true, name: shop_page}"})
+        await git.add("shop", "blog")
+        assert git.row("blog").outcome is SyncOutcome.SUCCEEDED
+
+
+async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "/usr/bin:/bin")
+    async with following(tmp_path) as git:
+        recipient = recipient_of(await git.manager.manager_node.encryption.derived(AGE))
+        file = idle_stack(1, "secrets: [key]") + "secrets: {key: {file: key}}"
+        git.server.commit({SHOP: file, "shop/key": encrypted(b"x", recipient), BLOG: idle_stack()})
+        await git.add("shop", "blog")
+        await until(lambda: "blog" in git.view.stacks)
+        assert "sops" in git.source.trouble
+        monkeypatch.setenv("PATH", str(sops.PROGRAM.parent), prepend=os.pathsep)
+        await git.settled()
+        assert (git.source.trouble, image(git)) == ("", "app:1")

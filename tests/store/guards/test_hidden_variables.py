@@ -27,7 +27,9 @@ def has_task_spec(kind):
 
 def test_each_table_with_specs_is_hidden():
     kinds = get_type_hints(View)
-    assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING)
+    assert {table for table in Table if has_task_spec(kinds[table.value])} == set(HIDING) - {
+        Table.GIT_STACKS
+    }
 
 
 def test_no_value_is_left_in_services_jobs_hooks_or_posted_requests():

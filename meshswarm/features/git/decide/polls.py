@@ -2,12 +2,15 @@
 
 import re
 
-from meshswarm.model.git import GitSource, SyncOutcome
-from meshswarm.store.topics.git import RecordPoll
+from meshswarm.model.git import MAX_TEXT, GitSource, SyncOutcome
+from meshswarm.store.topics.git import Found, RecordPoll
 from meshswarm.store.view import View
 
 MEND_AFTER_S = 5.0
 """How long drift stays untouched, so that a command with several steps can end first."""
+
+DENIED_S = 60.0
+"""The least pause once a login has stopped working. Servers ban hosts that fail too often."""
 
 FIRST_RETRY_S, LAST_RETRY_S = 2.0, 300.0
 
@@ -17,6 +20,18 @@ _NUMBERS = re.compile(r"[\d.]+")
 def is_same_reason(one: str, other: str) -> bool:
     """Return whether two reasons differ at most in numbers, such as times and addresses."""
     return _NUMBERS.sub("", one) == _NUMBERS.sub("", other)
+
+
+def result_of(source: GitSource, found: Found | None) -> RecordPoll:
+    """Return the command for a poll. A stack that could not be read is the source's trouble."""
+    trouble = ""
+    if found is not None and found.unread:
+        trouble = f"stack {found.unread[0]}: {found.readings[found.unread[0]].reason}"[:MAX_TEXT]
+        if source.is_read and (found.commit, found.unread) == (source.commit, source.unread):
+            found = None
+    return RecordPoll(
+        name=source.name, edition=source.edition, asked=source.asked, found=found, trouble=trouble
+    )
 
 
 def is_news(source: GitSource, poll: RecordPoll) -> bool:
@@ -30,11 +45,8 @@ def retry_after_s(failures: int) -> float:
     return min(LAST_RETRY_S, FIRST_RETRY_S * 2.0 ** min(failures - 1, 10))
 
 
-def pending_before(view: View, source: GitSource, stack: str) -> set[str]:
-    """Return the stacks that are about to be deployed, and that the source lists before this one.
-
-    The stack may need their networks, volumes or secrets.
-    """
+def is_behind_another(view: View, source: GitSource, stack: str) -> bool:
+    """Return whether a stack that the source lists before this one has yet to be deployed."""
     names = [folder.stack for folder in source.spec.folders]
     rows = filter(None, map(view.git_stacks.get, names[: names.index(stack)]))
-    return {row.name for row in rows if row.outcome is SyncOutcome.PENDING and not row.reason}
+    return any(row.outcome is SyncOutcome.PENDING for row in rows)

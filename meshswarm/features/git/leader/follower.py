@@ -13,10 +13,18 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.errors import Conflict, MeshswarmError, SessionExpired, Unavailable, WaitTimedOut
+from meshswarm.errors import (
+    Conflict,
+    Denied,
+    MeshswarmError,
+    NotFound,
+    SessionExpired,
+    Unavailable,
+    WaitTimedOut,
+)
 from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader.checkouts import Checkouts
 from meshswarm.features.git.leader.keys import opened_login
@@ -33,7 +41,7 @@ from meshswarm.model.git import (
 )
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups import git
-from meshswarm.store.topics.git import Found, MendDrift, RecordPoll, ReportAttempt
+from meshswarm.store.topics.git import Found, MendDrift, ReportAttempt
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.git")
@@ -42,6 +50,9 @@ TABLES = frozenset(git.TABLES)
 
 _PASSING = (Unavailable, WaitTimedOut, SessionExpired)
 """The errors that are not the fault of a commit."""
+
+_LACKING = (NotFound, Conflict, Denied)
+"""The errors that can come from a network, volume or secret that does not exist yet."""
 
 
 @frozen
@@ -72,8 +83,7 @@ class Follower:
                 group.create_task(self._keep(folder), name="git stack")
             while True:
                 source = self._source
-                is_done = await self._poll(source)
-                pause_s = source.spec.poll_s if is_done else polls.FIRST_RETRY_S
+                pause_s = await self._poll(source)
                 await self._until(partial(self._is_asked_since, source), pause_s)
 
     # --- the state ----------------------------------------------------------------------------
@@ -118,14 +128,17 @@ class Follower:
 
     # --- the repository -----------------------------------------------------------------------
 
-    async def _poll(self, source: GitSource) -> bool:
-        """Ask the server once. Return whether the state has the result."""
-        record = partial(RecordPoll, name=source.name, edition=source.edition, asked=source.asked)
+    async def _poll(self, source: GitSource) -> float:
+        """Ask the server once, and return the seconds until the next poll."""
+        pause_s = source.spec.poll_s
         try:
-            poll = record(found=await self._new_commit(source))
+            poll = polls.result_of(source, await self._new_commit(source))
         except MeshswarmError as error:
-            poll = record(trouble=reason_of(error))
-        return not polls.is_news(source, poll) or await self._propose(poll)
+            poll = evolve(polls.result_of(source, None), trouble=reason_of(error))
+            if isinstance(error, Denied) and source.commit.id:
+                pause_s = max(pause_s, polls.DENIED_S)
+        is_recorded = not polls.is_news(source, poll) or await self._propose(poll)
+        return pause_s if is_recorded else polls.FIRST_RETRY_S
 
     async def _new_commit(self, source: GitSource) -> Found | None:
         """Return the branch's commit, unless the state has it. Downloads that fail become rarer."""
@@ -140,7 +153,8 @@ class Follower:
             if not (source.is_read and self._checkouts.has(head)):
                 await self._checkouts.renew(clone, branch)
                 self._feed.wake(Table.GIT_STACKS)
-            if source.is_read and self._checkouts.commit.id == source.commit.id:
+            is_known = self._checkouts.commit.id == source.commit.id
+            if is_known and source.is_read and not source.unread:
                 return None
             with self._checkouts.newest() as root:
                 readings = await self._workers.read(source, root)
@@ -176,7 +190,9 @@ class Follower:
             return self._row(name).outcome is SyncOutcome.PENDING
 
         def is_ready() -> bool:
-            return self._source.is_read and self._checkouts.has(self._source.commit.id)
+            source = self._source
+            is_read = source.is_read and name not in source.unread
+            return is_read and self._checkouts.has(source.commit.id)
 
         def is_to_mend() -> bool:
             return bool(self._row(name).drift) and git.is_mended(self._view, self._row(name))
@@ -199,20 +215,20 @@ class Follower:
     async def _deploy(self, source: GitSource, folder: Folder, attempt: int) -> None:
         """Try once to deploy the stack. A refusal is final if nothing has changed meanwhile."""
         name, warnings, reason, is_refused = folder.stack, list[str](), "", False
-        earlier, stack = polls.pending_before(self._view, source, name), self._view.stacks.get(name)
+        report, before = partial(ReportAttempt, stack=name, attempt=attempt), self._view
         try:
             with self._checkouts.newest() as root:
-                await self._workers.deploy(source, root, folder, attempt, warnings)
+                async with self._workers.turn(lambda why: self._propose(report(reason=why))):
+                    await self._workers.deploy(source, root, folder, attempt, warnings)
         except MeshswarmError as error:
-            is_changed = stack != self._view.stacks.get(name) or self._is_asked_since(source)
-            if earlier or (is_changed and isinstance(error, Conflict)):
-                await self._until(lambda: not polls.pending_before(self._view, source, name))
+            is_changed = before.stacks.get(name) != self._view.stacks.get(name)
+            if isinstance(error, Conflict) and (is_changed or self._is_asked_since(source)):
                 return
-            reason, is_refused = reason_of(error), not isinstance(error, _PASSING)
+            may_wait = isinstance(error, _LACKING) and polls.is_behind_another(before, source, name)
+            reason, is_refused = reason_of(error), not (may_wait or isinstance(error, _PASSING))
         row = self._row(name)
         if row.outcome is not SyncOutcome.PENDING and reason:  # the cluster had accepted the stack
             warnings.insert(0, reason)
         kept = tuple(one[:MAX_TEXT] for one in dict.fromkeys(warnings))[:MAX_WARNINGS]
         if is_refused or kept != row.warnings or not polls.is_same_reason(reason, row.reason):
-            report = partial(ReportAttempt, stack=name, attempt=attempt, warnings=kept)
-            await self._propose(report(reason=reason, is_refused=is_refused))
+            await self._propose(report(reason=reason, is_refused=is_refused, warnings=kept))

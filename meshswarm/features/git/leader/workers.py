@@ -2,7 +2,8 @@
 
 import asyncio
 import sys
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -25,13 +26,28 @@ DEPLOY = Work("deploy", "build and deploy", 3_600)
 MAX_READS, MAX_DEPLOYS = 2, 4
 """How many children work at a time, for all sources together. Further work waits."""
 
+QUIET_WAIT_S = 60.0
+
 
 class Workers:
     """Starts the children of one manager. Keys reach them through a pipe."""
 
     def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:
         self._manager, self._endpoint = manager, endpoint
-        self._turns = {READ: asyncio.Semaphore(MAX_READS), DEPLOY: asyncio.Semaphore(MAX_DEPLOYS)}
+        self._reads, self._deploys = asyncio.Semaphore(MAX_READS), asyncio.Semaphore(MAX_DEPLOYS)
+
+    @asynccontextmanager
+    async def turn(self, explain: Callable[[str], Awaitable[object]]) -> AsyncIterator[None]:
+        """Wait until a further deploy may run. `explain` gets the reason of a long wait."""
+        async with AsyncExitStack() as held:
+            try:
+                async with asyncio.timeout(QUIET_WAIT_S):
+                    await held.enter_async_context(self._deploys)
+            except TimeoutError:
+                await explain(f"it waits for the builds and pulls of {MAX_DEPLOYS} other stacks")
+                await held.enter_async_context(self._deploys)
+                await explain("")
+            yield
 
     async def read(self, source: GitSource, root: Path) -> dict[str, Reading]:
         """Return what the checkout has for each stack."""
@@ -45,7 +61,8 @@ class Workers:
 
         key = await self._manager.encryption.derived(FINGERPRINTS)
         folders = [codec.unstructure(folder) for folder in source.spec.folders]
-        await self._run(READ, root, {"folders": folders, "key": key.hex()}, take, None)
+        async with self._reads:
+            await self._run(READ, root, {"folders": folders, "key": key.hex()}, take, None)
         return found
 
     async def deploy(
@@ -72,8 +89,7 @@ class Workers:
         identity = identity_of(await self._manager.encryption.derived(AGE))
         order = {**order, "root": str(root), "identity": identity}
         try:
-            async with self._turns[work]:
-                await run_work(PROGRAM, work, order, take, acting)
+            await run_work(PROGRAM, work, order, take, acting)
         except TimeoutError:
             raise Invalid(f"the {work.noun} took more than {work.seconds // 60} minutes") from None
         except ChildDied as error:  # this says nothing about the commit

@@ -14,7 +14,7 @@ KEY_REFUSED = "refuses the cluster's deploy key"
 REDIRECTED = re.compile(r"returned error: 30\d")
 
 _NOISE = re.compile(
-    r"(remote: )?(\w+ (objects|deltas):|Total \d)|(remote:)?\W*$|warning:|hint:|From "
+    r"(remote: )?(\w+ (objects|deltas):|Total \d)|(remote:|error:)?\W*$|warning:|hint:|From "
     r"|fatal: unable to connect to \S+:$"  # the reason is in the next line
 )
 _VARYING = re.compile(
@@ -51,12 +51,15 @@ def no_branch(url: str, branch: str) -> NotFound:
 
 def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
     """Return the error for git's standard error. It leaves out the secrets in `hidden`."""
+    shown = said
+    for secret in hidden:
+        shown = shown.replace(secret, "...")
     if "Host key verification failed" in said:
         return Denied(
             f"the SSH key of the server of {url} has changed or is unknown",
             hint="if you trust the new key, give it to `meshswarm git add` with --host-key",
         )
-    if "Permission denied (" in said:
+    if "Permission denied (" in said or "is not authorized to read" in said:
         return Denied(
             f"{url} {KEY_REFUSED}",
             hint="add the key to the repository's deploy keys, with the right to read",
@@ -64,6 +67,7 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
     if re.search(_REFUSED, said):
         return Denied(
             f"{url} refuses access without a valid token",
+            details=[quote(shown)] if "error: 403" in said else (),
             hint="check the URL, and give a token that may read the repository with --token-file",
         )
     if found := re.search(r"(?m)^fatal: couldn't find remote ref refs/heads/(\S+)", said):
@@ -78,8 +82,6 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
     if re.search(r"(?m)^fatal: Out of memory", said):
         limit = bounded.MAX_MEMORY_BYTES >> 20
         return Invalid(f"git needs more than {limit} MiB of memory for {url}", hint=SMALLER)
-    for secret in hidden:
-        said = said.replace(secret, "...")
     hints = (hint for pattern, hint in _HINTS.items() if re.search(pattern, said))
     hint = next(hints, f"try `git ls-remote {url}` on the leader")
-    return Unavailable(f"cannot read {url}: {quote(said)}", hint=hint)
+    return Unavailable(f"cannot read {url}: {quote(shown)}", hint=hint)

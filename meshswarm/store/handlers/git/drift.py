@@ -32,6 +32,18 @@ def parts_of(view: View, stack: str) -> dict[str, object]:
     return parts
 
 
+def changed_parts(before: View, after: View, revision: StackRevision) -> set[str]:
+    """Return the parts that differ between the views in something that the file decides."""
+    had, has = (parts_of(view, revision.spec.name) for view in (before, after))
+
+    def differ(old: object, new: object) -> bool:
+        if isinstance(old, ServiceSpec) and isinstance(new, ServiceSpec) and old != new:
+            return bool(_of_service(after, revision, old, new))
+        return old != new
+
+    return {part for part in had | has if differ(had.get(part), has.get(part))}
+
+
 def differences(view: View, revision: StackRevision) -> Iterator[tuple[str, str]]:
     """Yield each part that is not as in the revision, with a few words for the difference."""
     present = parts_of(view, revision.spec.name)

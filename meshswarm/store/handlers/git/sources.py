@@ -19,9 +19,8 @@ from meshswarm.model.git import (
     SourceSpec,
     SyncOutcome,
 )
-from meshswarm.store.handlers.stack_revisions import restore_file
+from meshswarm.store.handlers.git.stored_files import taken_back
 from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
-from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.git import (
     MendDrift,
     PauseSource,
@@ -95,7 +94,7 @@ def put_source(transaction: Transaction, command: PutSource) -> Effects:
     names = [folder.stack for folder in spec.folders]
     for row in had:
         if row.name not in names:
-            transaction.drop_row(Table.GIT_STACKS, row.name)
+            _drop(transaction, row)
     for name in names:
         if name not in view.git_stacks:
             _put(transaction, GitStack(name=name, source=spec.name, since_ms=view.clock_ms))
@@ -109,8 +108,8 @@ def put_source(transaction: Transaction, command: PutSource) -> Effects:
 
 def remove_source(transaction: Transaction, command: RemoveSource) -> Effects:
     """Forget the source."""
-    for folder in find_source(transaction.view, command.name).spec.folders:
-        transaction.drop_row(Table.GIT_STACKS, folder.stack)
+    for row in stacks_of(transaction.view, find_source(transaction.view, command.name)):
+        _drop(transaction, row)
     transaction.drop_row(Table.GIT_SOURCES, command.name)
     return ((command.name, "removed"),)
 
@@ -120,6 +119,9 @@ def pause_source(transaction: Transaction, command: PauseSource) -> Effects:
     source = find_source(transaction.view, command.name)
     if source.is_paused == command.is_paused:
         return ((source.name, "unchanged"),)
+    for row in stacks_of(transaction.view, source):
+        if row.replaced:
+            _put(transaction, taken_back(transaction, row))
     _read_again(transaction, evolve(source, is_paused=command.is_paused), ())
     return ((source.name, "paused" if command.is_paused else "resumed"),)
 
@@ -166,13 +168,14 @@ def record_poll(transaction: Transaction, command: RecordPoll) -> Effects:
         trouble_since_ms=(source.trouble_since_ms or view.clock_ms) if command.trouble else 0,
     )
     if found is not None:
+        source = evolve(source, unread=found.unread)
         source = evolve(
             source, branch=found.branch, commit=found.commit, is_read=True, edition=view.index
         )
         for row in stacks_of(view, source):
             if (reading := found.readings.get(row.name)) is None:
                 raise Invalid(f"the poll says nothing about stack {row.name}")
-            if reading.fingerprint != row.fingerprint:
+            if reading.fingerprint not in (b"", row.fingerprint):
                 _begin(transaction, evolve(row, commit=found.commit, mending=""), reading)
     transaction.put_row(Table.GIT_SOURCES, source.name, source)
     return ()
@@ -191,8 +194,10 @@ def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
 
 
 def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
-    if row.outcome is SyncOutcome.PENDING:
-        _take_back_files(transaction, row)
+    if row.held_by and row.fingerprint and reading.fingerprint == row.deployed:
+        why = f"{row.held_by} has rolled back this very version"
+        reading = evolve(reading, outcome=SyncOutcome.SUPERSEDED, reason=why)
+    row = taken_back(transaction, row)
     row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
     row = evolve(row, fingerprint=reading.fingerprint, revision=0, warnings=())
     _put(transaction, evolve(row, outcome=reading.outcome, reason=reading.reason[:MAX_TEXT]))
@@ -207,24 +212,14 @@ def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
     if row.outcome is SyncOutcome.PENDING:
         row = evolve(row, reason=command.reason[:MAX_TEXT])
         if command.is_refused:
-            _take_back_files(transaction, row)
+            row = taken_back(transaction, row)
             row = evolve(row, outcome=SyncOutcome.REFUSED, since_ms=transaction.view.clock_ms)
     _put(transaction, row)
     return ()
 
 
-def _take_back_files(transaction: Transaction, row: GitStack) -> None:
-    """Restore the configs and secrets that an attempt has stored before it was given up.
-
-    Services keep their contents anyway, but the next run of a job would get the new ones.
-    """
-    view = transaction.view
-    latest = latest_revision(view, row.name)
-    for file in latest.files if latest is not None and row.attempt else ():
-        newest, content = view.file(file.kind, file.name), view.content(file.use)
-        is_new = newest is not None and newest.version > row.attempt
-        if file.is_own and content and is_new and f"{file.kind.value} {file.name}" not in row.drift:
-            restore_file(transaction, file, content)
+def _drop(transaction: Transaction, row: GitStack) -> None:
+    transaction.drop_row(Table.GIT_STACKS, taken_back(transaction, row).name)
 
 
 def _put(transaction: Transaction, row: GitStack) -> None:

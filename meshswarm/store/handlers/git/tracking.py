@@ -9,7 +9,8 @@ from attrs import evolve
 
 from meshswarm.model.git import Commit, Drift, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision, stack_revision_key
-from meshswarm.store.handlers.git.drift import differences, parts_of
+from meshswarm.store.handlers.git.drift import changed_parts, differences, parts_of
+from meshswarm.store.handlers.git.stored_files import taken_back, with_replaced
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
@@ -25,7 +26,10 @@ def track_stacks(transaction: Transaction, before: View) -> None:
         old = view.git_stacks[name]
         own = ("", view.git_sources[old.source].client)
         user = "" if transaction.by in own or transaction.by in view.node_ids else transaction.by
-        row = _with_outcome(view, old)
+        row = with_replaced(before, view, old, is_by_source=transaction.by == own[1])
+        if row.outcome is not SyncOutcome.PENDING:  # the child of a former leader was late
+            row = taken_back(transaction, row)
+        row = _with_outcome(view, row)
         row = evolve(row, drift=_drift(before, view, row, user))
         if not row.drift:
             row = evolve(row, held_by="")
@@ -62,10 +66,13 @@ def _with_outcome(view: View, row: GitStack) -> GitStack:
     if latest is None:  # a stack that is deployed anew counts its revisions from 1
         if row.outcome is SyncOutcome.DEPLOYING:
             row = evolve(row, outcome=SyncOutcome.SUPERSEDED, reason="the stack was removed")
-        return evolve(row, revision=0, baseline=0)
+        return evolve(row, revision=0, baseline=0, overridden=None)
     baseline = _revision(view, row.name, row.baseline)
     if baseline is not None and baseline.outcome is RevisionOutcome.ROLLED_BACK:
-        row = evolve(row, baseline=baseline.number + 1)
+        was, row = row.overridden, evolve(row, baseline=baseline.number + 1)
+        if was and was.fallback == baseline.fallback and _revision(view, row.name, was.baseline):
+            row = evolve(row, baseline=was.baseline, deployed=was.deployed)
+            row = evolve(row, drift=was.drift, held_by=was.held_by)
     if (made := _revision(view, row.name, row.revision)) is None:
         return row
     why = made.reason
@@ -77,23 +84,27 @@ def _with_outcome(view: View, row: GitStack) -> GitStack:
 def _drift(before: View, view: View, row: GitStack, user: str) -> dict[str, Drift]:
     """Return the parts that differ from the baseline because of a user, now or earlier.
 
-    So neither autoscaling nor the rollback of a failed update is drift.
+    Autoscaling is no drift, nor is the rollback of a failed commit. But if the cluster reverts a
+    user's update to a version that is not the commit's, that is drift too.
     """
-    if not user and not row.drift:
+    is_settled = row.outcome is SyncOutcome.SUCCEEDED
+    if not (user or row.drift or is_settled):
         return {}
-    had, has = parts_of(before, row.name), parts_of(view, row.name)
     if (baseline := _revision(view, row.name, row.baseline)) is None:
+        had, has = parts_of(before, row.name), parts_of(view, row.name)
         was_applied = row.drift or before.git_stacks.get(row.name, row).baseline
         if not (user and was_applied and had != has):
             return dict(row.drift)
         what = "deployed by hand" if has else "removed"
         return {f"stack {row.name}": Drift(what=what, by=user, at_ms=view.clock_ms)}
-    found = {}
+    found, changed = {}, changed_parts(before, view, baseline)
     for part, what in sorted(differences(view, baseline))[:MAX_DRIFT]:
-        if user and had.get(part) != has.get(part):
+        if user and part in changed:
             found[part] = Drift(what=what, by=user, at_ms=view.clock_ms)
         elif part in row.drift:
             found[part] = evolve(row.drift[part], what=what)
+        elif is_settled and part in changed and what.startswith("changed "):
+            found[part] = Drift(what=what, by="the cluster", at_ms=view.clock_ms)
     return found
 
 
