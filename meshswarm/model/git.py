@@ -212,6 +212,10 @@ class GitStack:
     outcome: SyncOutcome = SyncOutcome.PENDING
     reason: str = ""
     """Why the commit has not succeeded, in one or more lines."""
+    step: str = ""
+    """What the leader does for a pending commit, such as `building shop-web on n1`."""
+    is_forced: bool = False
+    """Whether the next poll deploys the stack even if its fingerprint is the same."""
     warnings: tuple[str, ...] = ()
     since_ms: int = 0
     """When the commit got this outcome."""
