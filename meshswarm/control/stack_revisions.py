@@ -150,10 +150,25 @@ def _of_service(
         why = f"job {spec.name} failed: {run.message}"
         return _failed(state, revision, service, run.ended_at_ms or 0, why)
     if run is not None:
-        return _DONE if run.phase is RunPhase.COMPLETE else _UNDECIDED
+        return _DONE if run.phase is RunPhase.COMPLETE else _of_open_run(state, revision, service)
     if rollout is not None:
         return _of_rollout(state, revision, service, rollout)
     return _DONE if spec.name in proven else _of_new_service(state, revision, service)
+
+
+def _of_open_run(state: PassState, revision: StackRevision, service: Service) -> _Verdict:
+    """Judge a job that is retried without a limit as a new service that keeps crashing."""
+    for slot in () if service.spec.task.restart.max_attempts else _watched(state, service):
+        failed, latest = last_failure(slot), slot.latest
+        if failed is None or latest is None or failed.revision != service.revision:
+            continue
+        is_looping = (
+            failures(slot) >= MOST_FAILURES and latest.status.state is not TaskState.COMPLETE
+        )
+        if is_looping and _has_passed(state, revision, service, GRACE_MS):
+            why = f"job {service.spec.name} keeps failing: {failed.status.message}"
+            return _Verdict(RevisionOutcome.FAILED, why)
+    return _UNDECIDED
 
 
 def _was_reverted(
