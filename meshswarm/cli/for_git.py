@@ -3,6 +3,7 @@
 The imports come late, so that each kind of work loads only its own modules.
 """
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -33,6 +34,8 @@ async def _deploy(order: Order, root: Path, folder: Folder) -> None:
     def tell(event: Event) -> None:
         if isinstance(event, Notice) and event.level is Level.WARNING:
             send("warning", event.text)
+        elif isinstance(event, Notice) and re.match(r"building [^|]", event.text):
+            send("step", event.text)
 
     async with connected(order) as client:
         await deploy_folder(client, root, folder, order["attempt"], order["identity"], tell)

@@ -15,6 +15,9 @@ SEALED_LOGIN = "git login"
 CLIENT_PREFIX = "git@"
 """With a source's name, the name under which the source acts. Users' names have no `@`."""
 
+CLUSTER = "the cluster"
+"""The author of drift that the rollback of a failed update has caused."""
+
 POLL_S = 15.0
 
 MAX_TEXT = 2_000

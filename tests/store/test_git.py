@@ -137,7 +137,7 @@ def test_a_bad_commit_is_undone_and_tried_again_only_by_force():
     assert not is_mended(log.view, row)
     log.do(git.SyncSource(name="repo", forced=("shop",)))
     log.do(log.poll("d", content="c"))
-    assert log.row.outcome is SyncOutcome.PENDING
+    assert (log.row.outcome, log.row.commit.id) == (SyncOutcome.PENDING, "c")
 
 
 @pytest.mark.parametrize(

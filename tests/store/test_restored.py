@@ -9,6 +9,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import Command, PutSecretsKey
+from meshswarm.store.topics.git import PutSource
 from meshswarm.store.topics.locks import LockCluster
 from meshswarm.store.topics.members import (
     BeginAnew,
@@ -21,6 +22,7 @@ from meshswarm.store.topics.pools import PutPool
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit, node, service, task, view
+from tests.support.following import source_spec
 
 
 def new(name: str) -> NewMember:
@@ -82,3 +84,8 @@ def test_an_old_key_cannot_begin_anew() -> None:
 def test_pools_stay_behind_with_their_hosts() -> None:
     pooled = after(OLD, PutPool(name="p", spec=PoolSpec(provider=("x",), max_nodes=1)))
     assert not after(pooled, BeginAnew(manager=FIRST)).node_pools
+
+
+def test_a_restored_cluster_deploys_no_commit_unasked() -> None:
+    following = after(OLD, PutSource(spec=source_spec("shop")))
+    assert after(following, BeginAnew(manager=FIRST)).git_sources["repo"].is_paused

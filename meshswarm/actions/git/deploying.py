@@ -1,16 +1,17 @@
 """Deploy one stack of a checkout, as a client with the rights of its source."""
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import specs_of
-from meshswarm.actions.events import Tell, warn
+from meshswarm.actions.events import Applied, Event, Tell, warn
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
-from meshswarm.actions.stacks.changes import removed_by
+from meshswarm.actions.stacks.changes import removed_by, spec_changes
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.revisions import HISTORY
@@ -58,8 +59,14 @@ async def deploy_folder(
         # Once the stack is known to be this folder's, a commit may rename all its services.
         replace=bool(row.baseline and (loaded.spec.services or loaded.spec.jobs)),
     )
+
+    def told(event: Event) -> None:
+        if isinstance(event, Applied) and not row.baseline:
+            warn(tell, _changes_by_takeover(event, row.name))
+        tell(event)
+
     try:
-        await deploy(client, loaded, choices, wait_s=None, tell=tell)
+        await deploy(client, loaded, choices, wait_s=None, tell=told)
     except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
         raise Unavailable(error.message, details=error.details) from error
 
@@ -84,6 +91,13 @@ def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
                     "without that data",
                     hint=f"write {mount.source}:{mount.target} under `volumes`",
                 )
+
+
+def _changes_by_takeover(event: Applied, stack: str) -> Iterator[str]:
+    for new in event.after.services_of(stack):
+        old = event.before.service_named(new.spec.name)
+        if old and (words := spec_changes(old.spec, new.spec, {})):
+            yield f"the repository differs from the deploy by hand of {new.spec.name}: {words}"
 
 
 def _with_images_of(earlier: StackSpec, stack: StackSpec) -> StackSpec:

@@ -11,8 +11,9 @@ from meshswarm.actions.stacks.spec_changes import changes_of
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.errors import Conflict
+from meshswarm.ids import Version
 from meshswarm.model.config import PATH_LABEL
-from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.file import FileKind, FileUse, pin_key
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
@@ -80,6 +81,18 @@ def secret_changes(before: View, after: View, stack: str) -> Iterator[str]:
         for name, version in {use.source: use.version for use in _secrets(new.spec)}.items():
             if had.get(name, version) != version:
                 yield f"{new.spec.name} gets a new version of the secret {name}"
+
+
+def left_behind(before: View, stack: str, versions: Mapping[str, Version]) -> Iterator[str]:
+    """Yield a sentence for each service of another stack that keeps a content just replaced."""
+    new = {key for key, version in versions.items() if version > before.index}
+    for service in before.services.values() if new else ():
+        for use in service.spec.task.files if service.spec.stack != stack else ():
+            if pin_key(use.kind, use.source) in new:
+                yield (
+                    f"{service.spec.name} keeps the earlier content of {use.kind.value} "
+                    f"{use.source} until its own stack is deployed again"
+                )
 
 
 def _secrets(spec: ServiceSpec) -> list[FileUse]:

@@ -24,10 +24,17 @@ from meshswarm.actions.events import (
     ignore,
     info,
     note,
+    warn,
 )
 from meshswarm.actions.registries.deploying import take_logins, tell_of_digests
 from meshswarm.actions.stacks import revisions
-from meshswarm.actions.stacks.changes import completed, removed_by, replica_changes, secret_changes
+from meshswarm.actions.stacks.changes import (
+    completed,
+    left_behind,
+    removed_by,
+    replica_changes,
+    secret_changes,
+)
 from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
@@ -168,6 +175,7 @@ async def submit(
         tell(Applied(before=before, after=after))
         for line in secret_changes(before, after, spec.name):
             tell(info(line))
+        warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
         await try_again(client, with_same_tasks(before, part.services, unchanged), tell)
     return Submitted(

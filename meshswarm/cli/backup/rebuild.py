@@ -144,5 +144,7 @@ class Rebuilder:
         show(options, restore_listing(view, ended))
         say(f"The cluster {self._name} is back, and its services run.")
         if is_held(view):
-            say("Alerts, jobs, backups, new certificates and the floating address are on hold.")
+            say(
+                "Alerts, jobs, git, backups, new certificates and the floating address are on hold."
+            )
             say(f"To end the hold, {RESUME}")

@@ -8,8 +8,11 @@ from meshswarm.errors import Conflict
 from meshswarm.ids import node_id_of
 from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.backups import hold
+from meshswarm.store.handlers.git.sources import pause_source
 from meshswarm.store.handlers.members import import_members
+from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.restored import GONE as GONE
+from meshswarm.store.topics.git import PauseSource
 from meshswarm.store.topics.members import BeginAnew, ImportMembers
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
@@ -49,6 +52,8 @@ def begin_anew(transaction: Transaction, command: BeginAnew) -> Effects:
         sealed_for = {} if copy is None else {own: copy}
         transaction.put_secrets_key(evolve(row, sealed_for=sealed_for))
     hold(transaction)
+    for name in () if is_held(view) else sorted(view.git_sources):
+        pause_source(transaction, PauseSource(name=name))
     return import_members(transaction, ImportMembers(members=(command.manager,)))
 
 

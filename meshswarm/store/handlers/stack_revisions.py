@@ -10,7 +10,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
-from meshswarm.model.git import GitStack, Overridden, SyncOutcome
+from meshswarm.model.git import CLUSTER, GitStack, Overridden, SyncOutcome
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -26,6 +26,8 @@ from meshswarm.store.lookups.git import due_stack
 from meshswarm.store.lookups.stack_revisions import (
     content_digest,
     find_revision,
+    gist_of,
+    is_same_release,
     kept_file,
     last_succeeded,
     latest_revision,
@@ -67,8 +69,9 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
         row = (before.secrets if kind == FileKind.SECRET.value else before.configs).get(file)
         if row is None or row.version != version:
             raise _overtaken(f"somebody else changed {kind} {file} meanwhile", name)
-    if command.git_attempt:
-        _record_present(transaction, due_stack(before, name, command.git_attempt))
+    due = due_stack(before, name, command.git_attempt) if command.git_attempt else None
+    if due is not None and not _is_first_mend(due):
+        _record_present(transaction, due)
         before = evolve(transaction.view)
     effects = services.put_stack(transaction, command)
     if command.note is None:
@@ -76,11 +79,19 @@ def put_stack(transaction: Transaction, command: PutStack) -> Effects:
     revision = _revision(transaction, command.spec, command.note)
     if command.note.rollback_on_failure:
         revision = _with_fallback(before, revision)
-    if command.git_attempt:
-        _record(transaction, _from_git(transaction, command.git_attempt, revision))
+    if due is not None:
+        _record_commit(transaction, due, revision)
     elif _is_news(before, revision, effects):
         _record(transaction, revision)
     return effects
+
+
+def _is_first_mend(row: GitStack) -> bool:
+    """Return whether the attempt is a mend that has not failed before.
+
+    The second one is recorded like a commit, so that its failure ends the attempts.
+    """
+    return bool(row.mending) and all(one.by != CLUSTER for one in row.drift.values())
 
 
 def _record_present(transaction: Transaction, row: GitStack) -> None:
@@ -112,20 +123,23 @@ def _record_present(transaction: Transaction, row: GitStack) -> None:
             contents[old.kind, old.name, old.version] = old
     made = evolve(made, files=tuple(contents.values()), origin=row.applied, by="")
     good = last_succeeded(revisions_of(view, row.name))
-    if good is None or _gist(good) != _gist(made):
+    if good is None or not is_same_release(good, made):
         _record(
             transaction, evolve(made, outcome=RevisionOutcome.SUCCEEDED, found_at_ms=row.since_ms)
         )
 
 
-def _from_git(transaction: Transaction, attempt: int, revision: StackRevision) -> StackRevision:
-    """Record that the attempt makes this revision, and return the revision with its commit.
+def _record_commit(transaction: Transaction, row: GitStack, revision: StackRevision) -> None:
+    """Record the revision of a due commit. A mend that only restores the latest one makes none.
 
     This happens in the log entry that changes the services. So a commit is applied once, and never
     after a newer one, whichever leader has sent it.
     """
     view, number = transaction.view, revision.number
-    row = due_stack(view, revision.spec.name, attempt)
+    latest = latest_revision(view, row.name)
+    is_own = latest and (latest.origin, latest.outcome) == (row.commit, RevisionOutcome.SUCCEEDED)
+    if latest and _is_first_mend(row) and is_own and is_same_release(latest, revision):
+        number = latest.number
     if transaction.by != view.git_sources[row.source].client:
         raise Conflict(f"only git source {row.source} can apply its commits")
     if row.drift:
@@ -137,13 +151,14 @@ def _from_git(transaction: Transaction, attempt: int, revision: StackRevision) -
             held_by=row.held_by,
         )
         row = evolve(row, overridden=was)
-    row = evolve(row, deployed=row.fingerprint, replaced={})
+    row = evolve(row, deployed=row.fingerprint, replaced={}, step="")
     row = evolve(row, outcome=SyncOutcome.DEPLOYING, reason="", since_ms=view.clock_ms)
     row = evolve(row, revision=number, baseline=number, drift={}, held_by="")
     transaction.put_row(Table.GIT_STACKS, row.name, row)
     message = f"undo the changes of {row.mending}" if row.mending else row.commit.subject
     note = evolve(revision.note, commit=row.commit.id, message=message)
-    return evolve(revision, origin=row.commit, note=note)
+    if number == revision.number:
+        _record(transaction, evolve(revision, origin=row.commit, note=note))
 
 
 def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects:
@@ -366,19 +381,7 @@ def _is_news(view: View, revision: StackRevision, effects: Effects) -> bool:
     if latest is None or latest.outcome is RevisionOutcome.SUPERSEDED:
         return True
     is_changed = any(effect != "unchanged" for _, effect in effects)
-    return is_changed or _gist(latest) != _gist(revision)
-
-
-def _gist(revision: StackRevision) -> object:
-    """Return what a rollback to the revision would restore."""
-    specs = {
-        one.name: evolve(one, replicas=0)
-        if one.autoscale or one.name in revision.note.without_replicas
-        else one
-        for one in revision.spec.services
-    }
-    contents = {(file.kind, file.name, file.digest) for file in revision.files}
-    return specs, {job.name: job for job in revision.spec.jobs}, contents
+    return is_changed or gist_of(latest) != gist_of(revision)
 
 
 def _record(transaction: Transaction, revision: StackRevision) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
@@ -67,13 +68,43 @@ def revision_before(view: View, stack: str) -> StackRevision:
     number = view.stacks[stack].revision
     while number in rows and rows[number].restores:
         number = rows[number].restores
-    found = last_succeeded(row for row in rows.values() if row.number < number)
+    earlier = [row for row in rows.values() if row.number < number]
+    if number in rows and rows[number].origin.id:  # a commit gets a revision even without a change
+        earlier = [row for row in earlier if not is_same_release(row, rows[number])]
+    found = last_succeeded(earlier)
     if found is None:
         raise Conflict(
             f"stack {stack} has no earlier revision that succeeded",
             hint=f"name one with --to; `meshswarm stack history {stack}` lists them",
         )
     return found
+
+
+def gist_of(revision: StackRevision) -> object:
+    """Return what a rollback to the revision would restore."""
+    specs = {
+        one.name: evolve(one, replicas=0)
+        if one.autoscale or one.name in revision.note.without_replicas
+        else one
+        for one in revision.spec.services
+    }
+    contents = {(file.kind, file.name, file.digest) for file in revision.files}
+    return specs, {job.name: job for job in revision.spec.jobs}, contents
+
+
+def is_same_release(one: StackRevision, other: StackRevision) -> bool:
+    """Return whether the revisions differ at most in the version numbers of equal contents."""
+
+    def unnumbered(row: StackRevision) -> object:
+        files = {(file.kind, file.name, file.version): file.digest for file in row.files}
+        specs, used = [], {}
+        for spec in row.spec.services:
+            uses = tuple(evolve(use, version=Version(0)) for use in spec.task.files)
+            specs.append(evolve(spec, task=evolve(spec.task, files=uses)))
+            used[spec.name] = [files.get((u.kind, u.source, u.version)) for u in spec.task.files]
+        return gist_of(evolve(row, spec=evolve(row.spec, services=tuple(specs)))), used
+
+    return unnumbered(one) == unnumbered(other)
 
 
 def migrations_of(stack: StackSpec) -> list[ServiceSpec]:

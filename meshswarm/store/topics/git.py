@@ -76,6 +76,7 @@ class ReportAttempt:
     stack: str
     attempt: int
     reason: str = ""
+    step: str = ""
     is_refused: bool = False
     warnings: tuple[str, ...] = ()
 

@@ -115,7 +115,7 @@ def test_events_outlast_their_states_and_reach_a_reader_that_lags():
     world.scale(4)
     world.propose(MendDrift(stack="shop", version=world.row.version))
     world.push("b")
-    world.propose(RollBackStack(name="shop", to=1, builds_on=4), "eve")
+    world.propose(RollBackStack(name="shop", to=1, builds_on=2), "eve")
     world.refuse("c")
     world.run(1)
     world.propose(PauseSource(name="repo"), "eve")
@@ -124,7 +124,6 @@ def test_events_outlast_their_states_and_reach_a_reader_that_lags():
         "repo readable",
         "shop drifted: eve changed replicas of service shop_web",
         "shop mending: commit b by Ada (Change) undoes the changes of eve",
-        "shop deploying: commit b by Ada (Change)",
         "shop mended: commit b by Ada (Change)",
         "shop drifted: eve changed command of service shop_web",
         "shop held: the rollback by eve holds until a commit changes the stack",

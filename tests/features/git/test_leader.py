@@ -112,7 +112,7 @@ async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch
         await git.manager.propose(PauseSource(name="repo", is_paused=False))
         await until(lambda: not git.row().drift)
         assert git.view.service_named("shop_web").spec.replicas == 0
-        assert latest_revision(git.view, "shop").note.message == "undo the changes of ops"
+        assert (git.row().mending, git.row().revision) == ("ops", 1)
 
 
 async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
@@ -123,6 +123,8 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
     async def unreliable(*arguments):
         calls.append(git.row().reason)
         if len(calls) == 1:
+            await arguments[-1]("step", "building")
+            calls[0] = git.row().step
             git.server.commit({SHOP: idle_stack(2)})
             await asyncio.Event().wait()
         if len(calls) == 2:
@@ -134,7 +136,7 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack()})
         await git.add("shop", poll_s=1)
-        assert calls == ["", "", "no node can build"]
+        assert calls == ["building", "", "no node can build"]
         assert (image(git), git.row().revision, git.row().reason) == ("app:2", 1, "")
 
 
@@ -149,6 +151,10 @@ async def test_a_stack_that_was_deployed_by_hand_loses_neither_services_nor_data
         assert "the repository lacks shop_db" in git.row().reason
         assert "write /srv/blog/data:/data" in git.row("blog").reason
         assert git.view.services == before
+        await git.push({BLOG: idle_stack(1, "volumes: ['/srv/blog/data:/data']")})
+        await until(
+            lambda: "by hand of blog_web: image app -> app:1" in str(git.row("blog").warnings)
+        )
 
 
 async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkeypatch):
@@ -170,6 +176,8 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
         git.server.commit({BLOG: file + "{external: true, name: shop_page}"})
         await git.add("shop", "blog")
         assert git.row("blog").outcome is SyncOutcome.SUCCEEDED
+        await git.push({SHOP: file + "{content: y}"})
+        await until(lambda: "blog_web keeps the earlier content" in str(git.row().warnings))
 
 
 async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(tmp_path, monkeypatch):

@@ -7,12 +7,14 @@ from attrs import evolve
 from meshswarm.actions.standby import snapshots
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.git import SyncOutcome
-from meshswarm.model.rollout import RolloutReason
+from meshswarm.model.rollout import FailureAction, RolloutReason, UpdatePolicy
+from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.volume_set import KeptSnapshot
 from meshswarm.store import commands
 from meshswarm.store.lookups.stack_revisions import revision_before
+from meshswarm.store.topics.git import MendDrift
 from tests.support.git_world import GitWorld, spec_of
 
 
@@ -88,3 +90,34 @@ def test_the_snapshot_before_a_commit_belongs_to_the_stack_as_it_ran(monkeypatch
     target = revision_before(world.view, "shop")
     assert target.spec.services[0].task.command == ("hand",)
     assert snapshots.snapshots_for(world.view, target.spec, target.number) == [(row, due)]
+
+
+def test_a_migration_that_is_retried_without_a_limit_fails_its_commit():
+    world = GitWorld("a")
+    world.push("b", spec_of("b"), spec_of("bad", "shop_migrate", mode=Mode.REPLICATED_JOB))
+    assert world.row.outcome is SyncOutcome.ROLLED_BACK
+    assert world.row.reason == "job shop_migrate keeps failing: exit 1"
+
+
+def test_a_rollback_passes_over_mends_and_commits_that_changed_nothing():
+    world = GitWorld("a", "b", mends=True)
+    world.scale(4)
+    world.propose(MendDrift(stack="shop", version=world.row.version))
+    world.push("b")
+    assert (world.view.stacks["shop"].revision, world.row.drift) == (2, {})
+    world.push("c", spec_of("b"))
+    assert revision_before(world.view, "shop").origin.id == "a"
+
+
+def test_a_mend_that_keeps_failing_is_given_up():
+    world, policy = GitWorld(mends=True), UpdatePolicy(failure_action=FailureAction.ROLLBACK)
+    world.push("a", spec_of("a", update=policy))
+    world.propose(commands.PutService(spec=spec_of("hand")), "eve")
+    world.run(40)
+    world.crashes = lambda task: world.view.spec_of(task).task.command == ("a",)
+    for _ in range(2):
+        world.propose(MendDrift(stack="shop", version=world.row.version))
+        world.push("a", spec_of("a", update=policy))
+        world.run(40)
+    assert world.row.outcome.is_bad
+    assert world.view.service_named("shop_web").spec.task.command == ("hand",)

@@ -49,4 +49,4 @@ def is_behind_another(view: View, source: GitSource, stack: str) -> bool:
     """Return whether a stack that the source lists before this one has yet to be deployed."""
     names = [folder.stack for folder in source.spec.folders]
     rows = filter(None, map(view.git_stacks.get, names[: names.index(stack)]))
-    return any(row.outcome is SyncOutcome.PENDING for row in rows)
+    return any(row.outcome is SyncOutcome.PENDING or row.name in source.unread for row in rows)

@@ -216,10 +216,17 @@ class Follower:
         """Try once to deploy the stack. A refusal is final if nothing has changed meanwhile."""
         name, warnings, reason, is_refused = folder.stack, list[str](), "", False
         report, before = partial(ReportAttempt, stack=name, attempt=attempt), self._view
+
+        async def take(kind: str, text: str) -> None:
+            if kind == "step":
+                await self._propose(report(step=text))
+            else:
+                warnings.append(text)
+
         try:
             with self._checkouts.newest() as root:
                 async with self._workers.turn(lambda why: self._propose(report(reason=why))):
-                    await self._workers.deploy(source, root, folder, attempt, warnings)
+                    await self._workers.deploy(source, root, folder, attempt, take)
         except MeshswarmError as error:
             is_changed = before.stacks.get(name) != self._view.stacks.get(name)
             if isinstance(error, Conflict) and (is_changed or self._is_asked_since(source)):

@@ -66,13 +66,12 @@ class Workers:
         return found
 
     async def deploy(
-        self, source: GitSource, root: Path, folder: Folder, attempt: int, warnings: list[str]
+        self, source: GitSource, root: Path, folder: Folder, attempt: int, take: Take
     ) -> None:
-        """Deploy a stack with the source's rights, until the cluster has accepted it."""
+        """Deploy a stack with the source's rights, until the cluster has accepted it.
 
-        async def take(_: str, text: str) -> None:
-            warnings.append(text)
-
+        `take` gets each `warning`, and each `step` that may take long.
+        """
         client = Peer(
             name=source.client,
             role=PeerRole.CLIENT,

@@ -147,7 +147,7 @@ def sync_source(transaction: Transaction, command: SyncSource) -> Effects:
 def _read_again(transaction: Transaction, source: GitSource, forced: Iterable[GitStack]) -> None:
     """Store the source so that the next poll reads its folders, and finds these stacks changed."""
     for row in forced:
-        _put(transaction, evolve(row, fingerprint=b""))
+        _put(transaction, evolve(row, is_forced=True))
     source = evolve(source, is_read=False, asked=source.asked + 1, edition=transaction.view.index)
     transaction.put_row(Table.GIT_SOURCES, source.name, source)
 
@@ -177,6 +177,8 @@ def record_poll(transaction: Transaction, command: RecordPoll) -> Effects:
                 raise Invalid(f"the poll says nothing about stack {row.name}")
             if reading.fingerprint not in (b"", row.fingerprint):
                 _begin(transaction, evolve(row, commit=found.commit, mending=""), reading)
+            elif row.is_forced and reading.fingerprint:
+                _begin(transaction, evolve(row, mending=""), reading)
     transaction.put_row(Table.GIT_SOURCES, source.name, source)
     return ()
 
@@ -194,10 +196,10 @@ def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
 
 
 def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
-    if row.held_by and row.fingerprint and reading.fingerprint == row.deployed:
+    if row.held_by and not row.is_forced and reading.fingerprint == row.deployed:
         why = f"{row.held_by} has rolled back this very version"
         reading = evolve(reading, outcome=SyncOutcome.SUPERSEDED, reason=why)
-    row = taken_back(transaction, row)
+    row = evolve(taken_back(transaction, row), is_forced=False, step="")
     row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
     row = evolve(row, fingerprint=reading.fingerprint, revision=0, warnings=())
     _put(transaction, evolve(row, outcome=reading.outcome, reason=reading.reason[:MAX_TEXT]))
@@ -210,7 +212,7 @@ def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
         raise Conflict(f"stack {command.stack} has a newer commit")
     row = evolve(row, warnings=tuple(one[:MAX_TEXT] for one in command.warnings[:MAX_WARNINGS]))
     if row.outcome is SyncOutcome.PENDING:
-        row = evolve(row, reason=command.reason[:MAX_TEXT])
+        row = evolve(row, reason=command.reason[:MAX_TEXT], step=command.step[:MAX_TEXT])
         if command.is_refused:
             row = taken_back(transaction, row)
             row = evolve(row, outcome=SyncOutcome.REFUSED, since_ms=transaction.view.clock_ms)

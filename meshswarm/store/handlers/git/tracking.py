@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from meshswarm.model.git import Commit, Drift, GitStack, SyncOutcome
+from meshswarm.model.git import CLUSTER, Commit, Drift, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision, stack_revision_key
 from meshswarm.store.handlers.git.drift import changed_parts, differences, parts_of
 from meshswarm.store.handlers.git.stored_files import taken_back, with_replaced
@@ -104,7 +104,7 @@ def _drift(before: View, view: View, row: GitStack, user: str) -> dict[str, Drif
         elif part in row.drift:
             found[part] = evolve(row.drift[part], what=what)
         elif is_settled and part in changed and what.startswith("changed "):
-            found[part] = Drift(what=what, by="the cluster", at_ms=view.clock_ms)
+            found[part] = Drift(what=what, by=CLUSTER, at_ms=view.clock_ms)
     return found
 
 
