@@ -9,16 +9,19 @@ from functools import partial
 
 from attrs import evolve
 
+from meshswarm.actions.checks import before
+from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
-from meshswarm.actions.events import Recorder, Result, Tell, ignore, note, warning
+from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore, note, warning
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
-from meshswarm.actions.waiting.wait import WAIT_S
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S
 from meshswarm.client import Client
 from meshswarm.errors import Invalid
+from meshswarm.model.file import FileKind
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import (
     Command,
@@ -31,6 +34,7 @@ from meshswarm.store.commands import (
     RollBackService,
     ScaleService,
 )
+from meshswarm.store.handlers.files import users_of
 from meshswarm.store.lookups.stack_revisions import replaced_secrets
 from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.versions import WITH_RECOVERY, managers_know
@@ -214,9 +218,43 @@ async def remove(
 async def remove_stacks(
     client: Client, stacks: Iterable[str], *, wait_s: float | None = WAIT_S, tell: Tell = ignore
 ) -> Result:
-    """Remove the stacks with all their services and jobs. Their named volumes stay."""
+    """Remove the stacks with all their services and jobs. Their named volumes stay.
+
+    A stack goes after those that use its configs or secrets. Their tasks must have ended by then,
+    so that wait happens even with `wait_s` None.
+    """
+    record, left = Recorder(tell), list(dict.fromkeys(stacks))
+    earlier: tuple[tuple[str, str], ...] = ()
+
+    def told(event: Event, *, is_last: bool = False) -> None:
+        if not isinstance(event, Accepted):
+            record(event)
+        elif is_last:  # programs get all effects in one document
+            record(Accepted(earlier + event.effects))
 
     def make(name: str, _: View) -> Command:
         return RemoveStack(name=name)
 
-    return await change(client, *(partial(make, name) for name in stacks), wait_s=wait_s, tell=tell)
+    while len(left) > 1:
+        view = await client.read(*dict.fromkeys((*TABLES, *before.TABLES)))
+        later = [name for name in left if _borrowers(view, name).intersection(left)]
+        if len(later) in (0, len(left)):
+            break
+        for name in later:
+            refuse_removal(view, name)
+        first = (partial(make, name) for name in left if name not in later)
+        limit_s = WAIT_S if wait_s is None else wait_s
+        earlier += (await change(client, *first, wait_s=limit_s, tell=told)).effects
+        left = later
+    last = (partial(make, name) for name in left)
+    await change(client, *last, wait_s=wait_s, tell=partial(told, is_last=True))
+    return record.result
+
+
+def _borrowers(view: View, name: str) -> set[str | None]:
+    """Return the other stacks that use a config or secret of this stack."""
+    if (stack := view.stacks.get(name)) is None:
+        return set()
+    own = ((FileKind.CONFIG, stack.configs), (FileKind.SECRET, stack.secrets))
+    users = {user for kind, names in own for one in names for user in users_of(view, kind, one)}
+    return {row.spec.stack for row in map(view.service_named, users) if row} - {name}

@@ -215,6 +215,18 @@ def test_stack_rm_removes_several_stacks(client: FakeClient, capsys: Capture) ->
     assert "stack wiki removed" in reported
 
 
+@pytest.mark.parametrize("words", ["app base", "base app", "base app --detach"])
+def test_a_stack_is_removed_after_the_users_of_its_secret(
+    client: FakeClient, compose: Path, capsys: Capture, words: str
+) -> None:
+    for name, secret in (("base", "{content: x}"), ("app", "{external: true, name: base_s}")):
+        compose.write_text(f"{COMPOSE}    secrets: [s]\nsecrets:\n  s: {secret}")
+        assert main(["deploy", str(compose), "--name", name], client.connect) == 0
+    capsys.readouterr()
+    assert main(["stack", "rm", *words.split(), "-o", "json"], client.connect) == 0
+    assert ["app_web", "base_web"] == [row["name"] for row in json.loads(capsys.readouterr().out)]
+
+
 @pytest.mark.parametrize(
     ("arguments", "exit_code", "message"),
     [
