@@ -126,7 +126,9 @@ class Assembler:
             try:
                 data = self._read(path)
             except OSError as error:
-                message = f"`{shown}` cannot be read: {error.strerror or error}"
+                is_written = isinstance(asked, yaml_source.Scalar) and asked.value == path
+                name = path if is_written else shown
+                message = f"`{name}` cannot be read: {error.strerror or error}"
                 raise self._stop(asked, message) from error
             if data is None:
                 raise self._stop(asked, f"there is no file `{shown}`")
@@ -182,11 +184,11 @@ class Assembler:
         for path in paths:
             if posixpath.normpath(posixpath.join(start, path)) in includers:
                 raise self._stop(item, f"`{path}` includes itself", "include")
-        inner = self._variables(item, directory, start, variables)
         files = tuple(
             self._file(posixpath.normpath(posixpath.join(start, path)), item, directory)
             for path in paths
         )
+        inner = self._variables(item, directory, start, variables)
         return _with_outer_values(self._project(files, inner, includers), inner)
 
     def _variables(self, item: Node, directory: str, start: str, outer: Variables) -> Variables:

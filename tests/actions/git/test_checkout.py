@@ -11,6 +11,7 @@ import pytest
 from meshswarm.actions.builds.context import dockerfile_of, pack
 from meshswarm.actions.git.fingerprint import fingerprint
 from meshswarm.errors import Invalid
+from meshswarm.model.git import reason_of
 from tests.actions.git.checkouts import LARGE, Link, checkout, load, web
 
 DOCKERFILE = {"app/Dockerfile": "FROM scratch\nCOPY . /"}
@@ -240,3 +241,9 @@ def test_reading_a_stack_loads_no_client():
     )
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert set() == {"zmq", "docker", "meshswarm.client"} & set(modules)
+
+
+def test_a_refused_include_is_named_as_it_was_written(root):
+    with pytest.raises(Invalid) as caught:
+        load(checkout(root, using("include", "/elsewhere")))
+    assert "`/elsewhere/compose.yml` cannot be read" in reason_of(caught.value)
