@@ -25,6 +25,9 @@ MAX_TEXT = 2_000
 
 MAX_WARNINGS = 10
 
+SHORT_COMMIT = 7
+"""How many characters of a commit's id are shown."""
+
 _LINES = 8
 
 
@@ -40,7 +43,7 @@ class Commit:
     @property
     def short(self) -> str:
         """Return the beginning of the id, as people write it."""
-        return self.id[:7]
+        return self.id[:SHORT_COMMIT]
 
 
 @frozen(kw_only=True)

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.plain_text import plain_line, plain_text
 from meshswarm.formats.wording import age
-from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome
+from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View
 
@@ -15,6 +15,9 @@ NAMED_DRIFT = 5
 
 MAX_QUOTED = 72
 """The characters of an author or subject in a sentence. An alert must have room for the reason."""
+
+BRIEF_LINES = 6
+"""How many lines of a reason a list shows."""
 
 _OUTCOMES = {
     SyncOutcome.PENDING: "is not deployed yet",
@@ -35,6 +38,25 @@ class Remark:
     text: str
     hint: str = ""
     is_trouble: bool = False
+    reason: str = ""
+    """Lines that may come from outside, such as the output of a build."""
+
+    @property
+    def summary(self) -> str:
+        """The sentence with the first line of its reason."""
+        return ": ".join(filter(None, (self.text, plain_line(summary_of(self.reason)))))
+
+    def lines(self, more: str = "") -> list[str]:
+        """Return the sentence, the quoted reason and the hint.
+
+        With `more`, a command that shows it all, a long reason keeps only its summary and its end,
+        where a build has its error.
+        """
+        quoted = [f"  | {line}" for line in reason_lines(self.reason)]
+        if more and len(quoted) > BRIEF_LINES + 1:
+            details = [one for one in quoted[1:] if not one.startswith(("  | at: ", "  | hint: "))]
+            quoted[1:] = [f"  … more lines: {more}", *details[1 - BRIEF_LINES :]]
+        return [self.text, *quoted, *(f" hint: {self.hint}".split("\n") if self.hint else [])]
 
 
 def commit_line(commit: Commit) -> str:
@@ -71,21 +93,53 @@ def reason_line(reason: str) -> str:
     return "; ".join(lines).replace(":; ", ": ")
 
 
-def outcome_line(stack: GitStack) -> str:
+def reason_lines(reason: str) -> list[str]:
+    """Return the plain lines of a reason. Spaces stay, since compilers point at columns."""
+    lines = (plain_text(line).expandtabs(4).rstrip() for line in reason.splitlines())
+    return list(filter(None, lines))
+
+
+def step_of(stack: GitStack) -> str:
+    """Return what the leader does for a pending commit; empty for any other commit."""
+    return plain_line(stack.step) if stack.outcome is SyncOutcome.PENDING else ""
+
+
+def outcome_remark(stack: GitStack, *, names_commit: bool = True) -> Remark:
     """Return what has become of the stack's last commit, and why."""
     if not stack.commit.id:
-        return "no commit has been read yet"
-    text = f"commit {commit_line(stack.commit)} {_OUTCOMES[stack.outcome]}"
+        return Remark("no commit has been read yet")
+    subject = f"commit {commit_line(stack.commit)}" if names_commit else "the commit"
+    text = f"{subject} {_OUTCOMES[stack.outcome]}"
     if stack.mending:
         text += f" (a repeat that undoes the changes of {stack.mending})"
-    return f"{text}: {reason_line(stack.reason)}" if stack.reason else text
+    if is_stuck := stack.outcome is SyncOutcome.PENDING and bool(stack.reason):
+        text += ", and the cluster keeps trying"
+    if step := step_of(stack):
+        text += f": {step}"
+    return Remark(text, is_trouble=is_stuck or stack.outcome.is_bad, reason=stack.reason)
+
+
+def force_command(stack: GitStack) -> str:
+    """Return the command that deploys this stack again, and no other."""
+    return f"meshswarm git sync {stack.source} --force --stack {stack.name}"
+
+
+def correction(source: GitSource, stack: GitStack) -> str:
+    """Return the hint for a commit that has not succeeded."""
+    if stack.outcome is not SyncOutcome.MISSING:
+        return f"push a correction, or try this commit again:\n       {force_command(stack)}"
+    only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""
+    return (
+        f"if the file is elsewhere, run `meshswarm git add {source.spec.url} --name {source.name} "
+        f"--path {stack.name}=NEW`; to stop following it, `meshswarm git rm {source.name}{only}`"
+    )
 
 
 def running_line(stack: GitStack) -> str:
-    """Return which commit runs in place of the stack's last one; empty if no other does."""
+    """Return which commit is deployed in place of the stack's last one; empty if no other is."""
     if stack.applied.id in ("", stack.commit.id):
         return ""
-    return f"commit {commit_line(stack.applied)} {'runs' if stack.held_by else 'still runs'}"
+    return f"commit {commit_line(stack.applied)} is deployed"
 
 
 def drift_line(part: str, drift: Drift) -> str:
@@ -111,27 +165,26 @@ def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
     if not source.trouble:
         return []
     text = f"git source {name} has been unreadable for {age(source.trouble_since_ms, now_ms)}"
-    hint = f"meshswarm git inspect {name}"
-    return [Remark(f"{text}: {reason_line(source.trouble)}", hint, is_trouble=True)]
+    return [Remark(text, is_trouble=True, reason=source.trouble)]
 
 
-def stack_remarks(view: View, stack: GitStack, now_ms: int) -> list[Remark]:
+def stack_remarks(
+    view: View, stack: GitStack, now_ms: int, *, names_commit: bool = True
+) -> list[Remark]:
     """Return why the stack differs from its last commit; nothing if it is synced."""
-    found, again = [], f"meshswarm git sync {stack.source} --force --stack {stack.name}"
-    if stack.outcome.is_bad:
-        hint = f"push a correction, or try this commit again: {again}"
-        found.append(Remark(outcome_line(stack), hint, is_trouble=True))
-    elif stack.outcome is not SyncOutcome.SUCCEEDED:
-        is_stuck = stack.outcome is SyncOutcome.PENDING and bool(stack.reason)
-        found.append(Remark(outcome_line(stack), is_trouble=is_stuck))
+    found, again, source = [], force_command(stack), view.git_sources[stack.source]
+    if stack.outcome is not SyncOutcome.SUCCEEDED:
+        hint = correction(source, stack) if stack.outcome.is_bad else ""
+        found.append(evolve(outcome_remark(stack, names_commit=names_commit), hint=hint))
     if running := running_line(stack):
         found.append(Remark(running))
-    is_meant = bool(stack.held_by) or not is_followed(view, view.git_sources[stack.source])
-    for part, drift in sorted(stack.drift.items())[:NAMED_DRIFT]:
+    is_meant = bool(stack.held_by) or not is_followed(view, source)
+    changes = {part: one for part, one in stack.drift.items() if one.by != stack.held_by}
+    for part, drift in sorted(changes.items())[:NAMED_DRIFT]:
         text = f"{drift_line(part, drift)} {age(drift.at_ms, now_ms)} ago"
         found.append(Remark(text, is_trouble=not is_meant))
-    if len(stack.drift) > NAMED_DRIFT:
-        found.append(Remark(f"{len(stack.drift)} parts in all were changed by hand"))
+    if len(changes) > NAMED_DRIFT:
+        found.append(Remark(f"{len(changes)} parts in all were changed by hand"))
     if stack.held_by:
         found.append(Remark(hold_line(stack.held_by), f"to end it now: {again}"))
     elif stack.drift and not (is_meant or stack.outcome.is_open or is_mended(view, stack)):
@@ -146,19 +199,19 @@ def explained(view: View, stack: GitStack, now_ms: int) -> Iterator[str]:
     branch = f", branch {source.branch}" if source.branch else ""
     yield plain_line(f"stack {stack.name} follows git source {source.name}{branch}")
     if stack.outcome is SyncOutcome.SUCCEEDED:
-        yield outcome_line(stack)
+        yield outcome_remark(stack).text
     for remark in (*source_remarks(view, source, now_ms), *stack_remarks(view, stack, now_ms)):
-        yield remark.text
-        if remark.hint:
-            yield f" hint: {remark.hint}"
+        yield from remark.lines()
     yield from (f"warning: {reason_line(one)}" for one in stack.warnings)
 
 
 def troubles(view: View, now_ms: int) -> Iterator[tuple[str, Remark]]:
     """Yield the name and the first trouble of each source and stack that has one."""
     for name, source in sorted(view.git_sources.items()):
-        yield from ((name, one) for one in source_remarks(view, source, now_ms) if one.is_trouble)
+        for one in source_remarks(view, source, now_ms):
+            if one.is_trouble:
+                yield name, Remark(one.summary, f"meshswarm git inspect {name}", is_trouble=True)
     for name, stack in sorted(view.git_stacks.items()):
-        if found := [one.text for one in stack_remarks(view, stack, now_ms) if one.is_trouble]:
+        if found := [one.summary for one in stack_remarks(view, stack, now_ms) if one.is_trouble]:
             text = f"stack {name} differs from git: {found[0]}"
             yield name, Remark(text, f"meshswarm why {name}", is_trouble=True)

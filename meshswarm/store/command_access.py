@@ -61,7 +61,10 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         if access.role is AccessRole.ADMIN:
             continue
         _check_queries(one, client, access, view)
-        _check_touched(touched_by(one, view), client, access, owners)
+        touched = list(touched_by(one, view))
+        if isinstance(one, SyncSource) and not one.forced:  # any one stack allows a poll
+            touched = [each for each in touched if each.stack in access.stacks] or touched
+        _check_touched(touched, client, access, owners)
         if access.stacks and isinstance(one, commands.PutStack):
             guard.check_fields(one.spec, f"stack {one.spec.name}")
             guard.check_fields(one.note, f"stack {one.spec.name}")
@@ -240,6 +243,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_transfer(command, view)
         case _ if isinstance(command, UserSetCommand):
             yield from _of_set(command.id, view)
+        case SyncSource(forced=forced) if forced:
+            yield from (Touched("stack", one, one) for one in forced)
         case PauseSource(name=name) | SyncSource(name=name):
             folders = view.git_sources[name].spec.folders if name in view.git_sources else ()
             yield from (Touched("stack", one.stack, one.stack) for one in folders)

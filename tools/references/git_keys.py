@@ -20,6 +20,7 @@ _STACK = {
     "state": "The outcome in words; after a good commit `synced`, `drifted` or `held`",
     "outcome": ", ".join(f"`{one.value}`" for one in SyncOutcome),
     "since": "When the commit got this outcome",
+    "step": "What the leader does for a pending commit, such as a build",
     "reasons": "Why the commit has not succeeded, as lines",
     "warnings": "Warnings of the commit's deploy",
     "revision": "The stack's revision that the commit has made",

@@ -395,6 +395,7 @@ LIMITS = {
         Limit("Memory of `git`", _size(bounded.MAX_MEMORY_BYTES), UNREAD),
         Limit("Files of a commit", f"{tree.MAX_FILES:,}; {_size(tree.MAX_BYTES)}", UNREAD),
         Limit("A path in it", f"{tree.MAX_DEPTH} levels; {_size(tree.MAX_PATH_BYTES)}", UNREAD),
+        Limit("The name of a file or folder in it", f"{tree.MAX_NAME_BYTES} bytes", UNREAD),
         Limit("Time to write its files", f"{clone.LOCAL_S:g} s", UNREAD),
         Limit("Time to load its stacks", f"{workers.READ.seconds} s", "The work is ended"),
         Limit("Time to build a stack", f"{workers.DEPLOY.seconds:,} s", "The work is ended"),

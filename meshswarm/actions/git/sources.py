@@ -16,7 +16,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.git import GitSource, SourceSpec
 from meshswarm.model.git_messages import LoginChange, LoginRequest
 from meshswarm.model.node import NodeRole
-from meshswarm.reports.git import source_remarks
+from meshswarm.reports.git import force_command, source_remarks
 from meshswarm.store.handlers.git.sources import check_source
 from meshswarm.store.lookups import git
 from meshswarm.store.outcome import Outcome
@@ -125,14 +125,18 @@ async def sync_source(
 ) -> str:
     """Ask for a poll, wait as `add_source` does, and return the source's name.
 
-    The `forced` stacks are deployed again; an empty list means those that are bad, drifted or held.
+    The `forced` stacks are deployed again; an empty list means those that are bad or drifted,
+    unless a rollback holds them.
     """
     view = await read_sources(client)
     source, again = chosen_source(view, name), tuple(forced or ())
     if forced is not None and not again:
         rows = git.stacks_of(view, source)
-        again = tuple(row.name for row in rows if row.outcome.is_bad or row.drift or row.held_by)
-        if not again:
+        again = tuple(r.name for r in rows if (r.outcome.is_bad or r.drift) and not r.held_by)
+        for row in (held := [row for row in rows if row.held_by]):
+            why = f"the rollback by {row.held_by} holds; `{force_command(row)}` ends the hold"
+            tell(note(f"stack {row.name} is skipped, because {why}"))
+        if not (again or held):
             tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))
     await client.propose(SyncSource(name=source.name, forced=again))
     if wait_s is not None:

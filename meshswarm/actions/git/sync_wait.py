@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing
 
-from attrs import evolve
-
 from meshswarm.actions.events import Notice, Tell, info, warning
 from meshswarm.client import Client
 from meshswarm.errors import (
@@ -49,7 +47,7 @@ async def synced(
     Raises an error if a stack's last commit is bad, also if an earlier poll has found that commit.
     """
     first = await client.read(*git.TABLES)
-    wait = SyncWait(git.find_source(first, name), stacks, tell)
+    wait = SyncWait(first, name, stacks, tell)
     views = client.watch(*git.TABLES, Table.STACK_REVISIONS)
     try:
         async with asyncio.timeout(wait_s), aclosing(views):
@@ -66,7 +64,9 @@ async def synced(
 class SyncWait:
     """Judges one view after the other, and tells each step once."""
 
-    def __init__(self, source: GitSource, stacks: Collection[str], tell: Tell) -> None:
+    def __init__(self, view: View, name: str, stacks: Collection[str], tell: Tell) -> None:
+        source = git.find_source(view, name)
+        self._ended = {r.name: r.attempt for r in view.git_stacks.values() if not r.outcome.is_open}
         self._first, self._stacks, self._tell = source, stacks, tell
         self._told: set[tuple[int, Notice]] = set()
         self._seen_open: set[str] = set()
@@ -90,12 +90,10 @@ class SyncWait:
         busy = [row.name for row in rows if row.outcome.is_open or _is_going_back(view, row)]
         self._seen_open.update(busy)
         for row in rows:
-            state = "rolling back" if _is_going_back(view, row) else words.stack_state(row)
-            why = f": {words.reason_line(row.reason)}" if row.name in busy and row.reason else ""
-            for text in row.warnings:
-                self._once(row.attempt, warning(f"{row.name}: {text}"))
+            for text in row.warnings if self._ended.get(row.name) != row.attempt else ():
+                self._once(row.attempt, warning(f"{row.name}: {words.reason_line(text)}"))
             if row.name in self._seen_open:
-                self._once(row.attempt, info(f"{row.name}: {state}{why}"))
+                self._once(row.attempt, info(_progress(view, row)))
         if busy:
             self.awaited = listed(busy)
             return False
@@ -110,6 +108,15 @@ class SyncWait:
             self._tell(notice)
 
 
+def _progress(view: View, row: GitStack) -> str:
+    state, reason = words.step_of(row) or words.stack_state(row), ""
+    if _is_going_back(view, row):
+        state, reason = "rolling back", row.reason
+    elif row.outcome.is_open and row.reason:
+        state, reason = f"{state}, and the cluster keeps trying", row.reason
+    return "\n".join(words.Remark(f"{row.name}: {state}", reason=reason).lines())
+
+
 def _is_going_back(view: View, row: GitStack) -> bool:
     if row.outcome is not SyncOutcome.ROLLED_BACK or not (last := latest_revision(view, row.name)):
         return False
@@ -117,16 +124,18 @@ def _is_going_back(view: View, row: GitStack) -> bool:
 
 
 def _lines_and_hint(reason: str) -> tuple[list[str], str | None]:
-    text, _, hint = reason.partition("\nhint: ")
-    return text.splitlines(), hint or None
+    lines = words.reason_lines(reason)
+    if len(lines) > 1 and lines[-1].startswith("hint: "):  # an earlier one is a program's output
+        return lines[:-1], lines[-1].removeprefix("hint: ")
+    return lines, None
 
 
 def _trouble_of(source: GitSource) -> MeshswarmError:
     name, login = source.name, source.spec.login
     (message, *details), hint = _lines_and_hint(source.trouble)
     stays = (
-        f"git source {name} stays, and the cluster keeps trying; `meshswarm git add URL --name "
-        f"{name}` corrects it, and `meshswarm git rm {name}` removes it"
+        f"git source {name} stays, and the cluster keeps trying; `meshswarm git rm {name}` "
+        "removes it"
     )
     if login and message.endswith(KEY_REFUSED):
         hint = f"add this key to the repository's deploy keys, then `meshswarm git sync {name}`:"
@@ -139,15 +148,11 @@ def _trouble_of(source: GitSource) -> MeshswarmError:
 def _failure_of(source: GitSource, rows: Sequence[GitStack]) -> MeshswarmError:
     worst, name = rows[0], source.name
     details, hint = _lines_and_hint(worst.reason)
-    if worst.applied.id not in ("", worst.commit.id):
-        details.append(f"the stack runs commit {words.commit_line(worst.applied)}")
-    details += [f"stack {row.name}: {words.outcome_line(row)}" for row in rows[1:]]
+    details += filter(None, [words.running_line(worst)])
+    details += [f"stack {row.name}: {words.outcome_remark(row).summary}" for row in rows[1:]]
     details.append(f"git source {name} stays, and deploys the next commit that changes the stack")
-    if worst.outcome is SyncOutcome.MISSING:
-        hint = f"push the file, or name its folder: meshswarm git add {source.spec.url} "
-        hint += f"--name {name} --path [STACK=]FOLDER"
     return _ERRORS[worst.outcome](
-        f"stack {worst.name}: {words.outcome_line(evolve(worst, reason=''))}",
+        f"stack {worst.name}: {words.outcome_remark(worst).text}",
         details=details,
-        hint=hint or f"push a correction, or try again: meshswarm git sync {name} --force",
+        hint=hint or words.correction(source, worst),
     )

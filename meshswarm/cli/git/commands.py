@@ -1,6 +1,7 @@
 """`meshswarm git add|ls|inspect|keys|sync|pause|resume|rm`: deploy from git repositories."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -13,16 +14,26 @@ from meshswarm.cli.git import add_options as given
 from meshswarm.cli.git import rows
 from meshswarm.cli.terminal.complete import complete_git_source, complete_git_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
+    Format,
     Options,
     Output,
     Stale,
     Timeout,
     options_of,
 )
-from meshswarm.cli.terminal.output import Listing, Row, cell, show, show_document, show_result
+from meshswarm.cli.terminal.output import (
+    Listing,
+    Row,
+    cell,
+    show,
+    show_document,
+    show_result,
+    terminal_width,
+)
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.model.access import AccessRole
@@ -40,15 +51,7 @@ Source = Annotated[
         autocompletion=complete_git_source,
     ),
 ]
-Stacks = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--stack",
-        metavar="STACK",
-        help="Act only on this stack of the source. Repeat it for more stacks.",
-        autocompletion=complete_git_stack,
-    ),
-]
+_stack_option = partial(typer.Option, "--stack", metavar="STACK", autocompletion=complete_git_stack)
 
 
 @app.callback()
@@ -125,6 +128,9 @@ def ls(
 
     async def make(_: Client, view: View) -> Listing:
         sources.check_release(view)
+        is_piped = options.format in (Format.TABLE, Format.WIDE) and not terminal_width(options)
+        if is_piped and not (view.git_sources or watch):
+            say(rows.NO_SOURCE)
         return rows.stacks(view, (one for _, one in sorted(view.git_sources.items())), now_ms())
 
     options = options_of(ctx, output, stale=stale)
@@ -190,11 +196,16 @@ def sync(
         bool,
         typer.Option(
             "--force",
-            help="Deploy failed, drifted and held stacks again. With --stack, deploy those stacks "
-            "whatever their state.",
+            help="Deploy failed and drifted stacks again, except those that a rollback holds.",
         ),
     ] = False,
-    stacks: Stacks = None,
+    stacks: Annotated[
+        list[str] | None,
+        _stack_option(
+            help="With --force, deploy only this stack again, whatever its state. This ends the "
+            "hold of a rollback. Repeat it for more stacks."
+        ),
+    ] = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -243,7 +254,10 @@ def rm(
             metavar="SOURCE", help="The name of the source.", autocompletion=complete_git_source
         ),
     ],
-    stacks: Stacks = None,
+    stacks: Annotated[
+        list[str] | None,
+        _stack_option(help="Stop following only this stack. Repeat it for more stacks."),
+    ] = None,
     output: Output = None,
 ) -> None:
     """Stop following a repository, or some of its folders. The stacks keep running.

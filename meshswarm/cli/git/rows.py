@@ -12,6 +12,8 @@ from meshswarm.store.view import View
 
 AUTHOR_WIDTH = 18
 
+NO_SOURCE = "the cluster follows no repository yet; `meshswarm git add URL` adds one"
+
 
 def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
     """List the stacks of these sources."""
@@ -29,8 +31,9 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         source = view.git_sources[stack.source]
         is_first = source.spec.folders[0].stack == stack.name
         remarks = words.source_remarks(view, source, now_ms) if is_first else []
-        remarks += words.stack_remarks(view, stack, now_ms)
-        return "; ".join([*(r.text for r in remarks), *[r.hint for r in remarks if r.hint][:1]])
+        remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
+        more = f"meshswarm git inspect {source.name}"
+        return "\n".join(line for one in remarks for line in one.lines(more))
 
     return Listing(
         columns=(
@@ -43,10 +46,10 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
             Column("STATE", state, is_kept=True),
             Column("AGE", lambda row: age(view.git_stacks[str(row["name"])].since_ms, now_ms)),
             Column("SUBJECT", "subject", is_wide=True),
-            Column("MESSAGE", message, is_note=True),
+            Column("MESSAGE", message, is_note=True, has_lines=True),
         ),
         rows=[stack_row(view, one, folder) for one in sources for folder in one.spec.folders],
-        if_empty="the cluster follows no repository yet; `meshswarm git add URL` adds one",
+        if_empty=NO_SOURCE,
     )
 
 
@@ -66,6 +69,7 @@ def stack_row(view: View, source: GitSource, folder: Folder) -> Row:
         "state": words.stack_state(stack),
         "outcome": stack.outcome.value,
         "since": instant(stack.since_ms),
+        "step": words.step_of(stack) or None,
         "reasons": stack.reason.splitlines(),
         "warnings": list(stack.warnings),
         "revision": stack.revision or None,

@@ -10,7 +10,7 @@ from meshswarm.actions.checks.network_warnings import service_warnings
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.waiting.crash_output import last_lines
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.project.choice import folder_of, services_in
+from meshswarm.cli.project.choice import folder_of, services_in, stack_of
 from meshswarm.cli.terminal.complete import complete_service_or_job
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
@@ -29,6 +29,7 @@ from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports import git
 from meshswarm.reports.plain import plain
+from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View
 
 if TYPE_CHECKING:
@@ -77,6 +78,8 @@ def why(
         if stack := _git_stack(view, service):
             return [await _of_stack(client, view, stack, options.format)]
         names = services_in(view, None) if service is None else [_named(view, service)]
+        if service is None:
+            names += _open_migrations(view, stack_of(view, folder_of()))
         return [await _explained(client, view, name, options.format) for name in names]
 
     found = ask(options, look)
@@ -119,6 +122,7 @@ async def _of_stack(
 ) -> tuple[dict[str, object], list[str]]:
     """Return the explanations of all services of a stack that follows git."""
     names = [one.spec.name for one in view.services_of(stack) if not one.spec.mode.is_job]
+    names += _open_migrations(view, stack)
     found = [await _explained(client, view, name, form) for name in names]
     gap = [] if form is Format.NAME else [""]
     lines = [line for _, some in found for line in (*gap, *some)][len(gap) :]
@@ -126,6 +130,12 @@ async def _of_stack(
         lines.append(f"stack {stack} does not run")
     services = [document for document, _ in found]
     return {"stack": stack, "services": services, **git_document(view, stack)}, lines
+
+
+def _open_migrations(view: View, stack: str) -> list[str]:
+    """Return the stack's services in a job mode that have a slot to explain."""
+    rows = (r for r in view.services_of(stack) if r.spec.mode.is_job and not is_of_job(view, r))
+    return [row.spec.name for row in rows if explain(view, row, now_ms()).slots]
 
 
 def git_document(view: View, stack: str | None) -> dict[str, list[str]]:

@@ -24,15 +24,13 @@ from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound
 from meshswarm.formats.plain_text import plain_line
+from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.reports.git import outcome_line
+from meshswarm.reports.git import outcome_remark
 from meshswarm.reports.plain import plain, without_defaults
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.stack_revisions import find_revision, revisions_of
 from meshswarm.store.view import Table, View
-
-SHORT_COMMIT = 10
-"""The characters of a commit's name that the table shows."""
 
 
 def revision_row(revision: StackRevision) -> Row:
@@ -87,7 +85,7 @@ def history(
     async def make(_: Client, view: View) -> Listing:
         listing, row = _listing(view, stack), view.git_stacks.get(stack)
         if row is not None and row.outcome.is_bad and not row.revision and not watch:
-            say(f"note: {outcome_line(row)}")  # this commit has made no revision
+            say("note: " + "\n".join(outcome_remark(row).lines()))  # the commit has no revision
         return listing
 
     if revision is None:

@@ -16,7 +16,7 @@ from attrs import frozen
 from meshswarm.cli.terminal.messages import is_unicode, say
 from meshswarm.cli.terminal.options import Format, Options, When
 from meshswarm.cli.terminal.plain_streams import unfiltered
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.plain_text import plain_line, plain_text
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -43,11 +43,13 @@ class Column:
     """Whether even a narrow terminal shows the column."""
     is_note: bool = False
     """Whether the cells are sentences, which stand below their rows on a narrow terminal."""
+    has_lines: bool = False
+    """Whether the cells keep their lines and indents. Only for a note in the last column."""
 
     def text(self, row: Row) -> str:
         """Return the cell for this row."""
         value = row[self.value] if isinstance(self.value, str) else self.value(row)
-        return cell(value)
+        return plain_text(str(value)) if self.has_lines and value else cell(value)
 
 
 @frozen(kw_only=True)
@@ -202,7 +204,8 @@ def cells(listing: Listing, *, wide: bool = False) -> tuple[list[str], list[list
 def plain_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     """Return the lines of a table without colours, boxes or truncation."""
     widths = [max(len(line[i]) for line in (headings, *rows)) for i in range(len(headings))]
+    below = "\n" + " " * sum(width + 2 for width in widths[:-1])
     return [
-        "  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip()
+        "  ".join(map(str.ljust, line, widths)).rstrip().replace("\n", below)
         for line in (headings, *rows)
     ]

@@ -99,7 +99,7 @@ def fit(
     def fits(numbers: Sequence[int]) -> bool:
         return sum(sizes[n] + GAP for n in numbers) - GAP <= width
 
-    if fits(filled):
+    if fits(filled) and not any("\n" in row[-1] for row in rows):
         return Fit(beside=tuple(filled))
     notes = [n for n in filled if columns[n].is_note]
     shown = [n for n in filled if n not in notes]
@@ -189,7 +189,7 @@ def _below(
     for number in reversed(shown):
         if columns[number].is_note:
             style = "" if columns[number] is columns[-1] else "dim"
-            yield from ((line, style) for line in wrapped(row[number], width))
+            yield from ((line, style) for line in _note_lines(row[number], width))
     line = ""
     for value in (f"{columns[n].heading} {row[n]}" for n in shown if not columns[n].is_note):
         if line and len(line) + GAP + len(value) > width:
@@ -198,6 +198,14 @@ def _below(
         line = f"{line}{' ' * GAP if line else ''}{value}"
     if line:
         yield line, "dim"
+
+
+def _note_lines(note: str, width: int) -> Iterator[str]:
+    """Wrap each line of a note. The rest of an indented or quoted line begins like that line."""
+    for line in note.split("\n"):
+        text = re.sub(r"^ +(\| )?", "", line)
+        begin = line.removesuffix(text)
+        yield from (begin + part for part in wrapped(text, width - len(begin)))
 
 
 def hanging(begin: str, words: str, width: int) -> str:

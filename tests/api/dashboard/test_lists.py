@@ -21,12 +21,13 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.store.commands import PutStack
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.git import PauseSource
+from meshswarm.store.topics.git import PauseSource, PutSource
 from meshswarm.store.view import View
 from tests.support import routed
 from tests.support.browser import DESK, PHONE, browsing
 from tests.support.clusters_shown import LED, calm
 from tests.support.dev import dev_cluster, process_service
+from tests.support.following import source_spec
 from tests.support.git_world import GitWorld
 from tests.support.http_api import free_address, login_path
 from tests.support.set_world import A, SetWorld
@@ -78,7 +79,7 @@ def with_git() -> GitWorld:
     world = GitWorld("1a2b3c4d5e6f")
     world.scale(2)
     world.run(8)
-    world.refuse("9f8e7d6c5b4a", "compose.yml:4: service web has no image", author=MARKUP)
+    world.refuse("9f8e7d6c5b4a", f"compose.yml:4: web has no image\n{MARKUP}", author=MARKUP)
     world.poll(trouble="the server did not answer within 30 s")
     return world
 
@@ -114,12 +115,16 @@ def test_callers_read_only_what_their_role_and_stacks_allow():
 def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
     world = with_git()
     shown = sections(world.view, "stack", name="shop")
-    assert "no image; commit 1a2b3c4 by Ada (Change) still" in str(shown["Last commits"].rows[0])
+    _, reason, rest = shown["Last commits"].rows[0].cells[-1]
+    assert (reason.lines[1:], rest) == ([MARKUP], "commit 1a2b3c4 by Ada (Change) is deployed")
     assert "eve changed replicas" in str(shown["Changes by hand"].rows[0])
-    assert "1a2b3c4d5e by Ada" in shown["Revisions"].rows[0].cells
+    assert "1a2b3c4 by Ada" in shown["Revisions"].rows[0].cells
     (row,) = shown["Git sources"].rows
     assert ("Sync", "Pause") == (row.button.label, row.second_button.label)
     assert [True, False, False] == [row.button.is_for(one) for one in (ADMIN, VIEWER, OTHER_STACK)]
+    world.propose(PutSource(spec=source_spec("shop", "blog")))
+    (row,) = sections(world.view, "git", OTHER_STACK)["Git sources"].rows
+    assert [True, False] == [one.is_for(OTHER_STACK) for one in (row.button, row.second_button)]
     world.propose(PauseSource(name="repo"))
     (row,) = sections(world.view, "git")["Git sources"].rows
     assert ("meshswarm git resume repo", None) == (row.button.command, row.second_button)

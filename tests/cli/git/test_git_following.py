@@ -11,7 +11,7 @@ from meshswarm.actions.git import sources
 from meshswarm.actions.git.keys import keys_of
 from meshswarm.actions.git.source_spec import SourceChange
 from meshswarm.client import connected
-from meshswarm.errors import Denied
+from meshswarm.errors import Denied, WaitTimedOut
 from meshswarm.features.git.leader.keys import AGE, webhook_secret
 from meshswarm.formats.age_keys import recipient_of
 from meshswarm.mesh import keys
@@ -50,7 +50,7 @@ async def test_a_source_is_added_synced_and_removed(tmp_path, git):
         world.server.commit({"shop/compose.yml": idle_stack(more="portz: 1")})
         said = (await git(world, "sync", code=3)).err
         assert "portz" in said
-        assert f"runs commit {good[:7]}" in said
+        assert f"- commit {good[:7]} by" in said
         assert "stack shop stays" in (await git(world, "rm", "repo")).err
         assert (list(world.view.stacks), list(world.view.git_sources)) == (["shop"], [])
 
@@ -118,16 +118,23 @@ async def test_keys_names_the_port_of_a_manager_and_its_certificate(tmp_path, gi
 
 
 async def test_a_limited_key_only_syncs_and_pauses_the_sources_of_its_stacks(tmp_path):
-    pair, access = keys.generate(), Access(role=AccessRole.DEPLOY, stacks=("shop",))
+    pair, access = keys.generate(), Access(role=AccessRole.DEPLOY, stacks=("shop", "docs"))
     peer = Peer(name="ci", role=PeerRole.CLIENT, public_key=pair.public, access=access)
     async with managers(tmp_path, 1, clients=(peer,)) as cluster:
         leader, spec = await cluster.leads(), source_spec("shop")
         await leader.propose(PutSource(spec=spec))
+        await leader.propose(PutSource(spec=source_spec("wiki", "docs", name="shared")))
         await leader.propose(PutSource(spec=source_spec("blog", name="other")))
         async with connected(pair, name="ci", managers=[leader.peer]) as client:
             assert await sources.sync_source(client, "repo", ["shop"], None, ignore) == "repo"
             await sources.pause_source(client, "repo", is_paused=True)
+            for forced in (None, ["docs"]):
+                with pytest.raises(WaitTimedOut):  # nothing polls here
+                    await sources.sync_source(client, "shared", forced, 0.1, ignore)
             for refused in (
+                sources.sync_source(client, "shared", ["docs", "wiki"], None, ignore),
+                sources.sync_source(client, "shared", ["wiki"], None, ignore),
+                sources.pause_source(client, "shared", is_paused=True),
                 sources.sync_source(client, "other", None, None, ignore),
                 sources.pause_source(client, "other", is_paused=True),
                 sources.remove_source(client, "repo", (), ignore),

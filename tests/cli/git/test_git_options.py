@@ -28,6 +28,7 @@ class Git(FakeClient):
     def __call__(self, line, code=0):
         ended, said = main(["git", *shlex.split(line)], self.connect), self._capsys.readouterr()
         assert ended == code, said.err
+        self.err = said.err
         return said.err if code else said.out
 
     def add(self, *lines, url=URL):
@@ -194,5 +195,56 @@ def test_ls_shows_and_force_repeats_the_stacks_that_are_not_synced(git, monkeypa
     shown = git("ls")
     assert shown.split()[:6] == ["STACK", "SOURCE", "COMMIT", "AUTHOR", "STATE", "AGE"]
     assert all(len(line) <= 80 and line.isprintable() for line in shown.splitlines())
-    for text in ("web crashed", "bbbbbbb still runs", "bob removed", "git resume myapps"):
+    for text in ("web crashed", "bbbbbbb is deployed", "bob removed", "git resume myapps"):
         assert text in " ".join(shown.split())
+
+
+def test_only_a_named_stack_loses_its_hold(git):
+    git.add("--path a --path b")
+    git.view = polled(git.view, a="refused", b="refused")
+    drift = {f"config {by}": Drift(what="changed", by=by, at_ms=1) for by in ("bob", "eve")}
+    git.change("b", held_by="bob", drift=drift)
+    shown = git("sync --force -d")
+    assert git.proposed[-1].forced == ("a",)
+    assert "stack b is skipped" in git.err
+    assert ("eve changed" in shown, "bob changed" in shown) == (True, False)
+    git("sync --force --stack b -d")
+    assert git.proposed[-1].forced == ("b",)
+
+
+@pytest.mark.parametrize("width", [None, 80, 900])
+def test_ls_quotes_the_ends_of_a_reason_in_lines(git, monkeypatch, width):
+    monkeypatch.setattr("meshswarm.cli.terminal.output.terminal_width", lambda _: width)
+    git("ls")
+    assert "git add URL" in git.err
+    git.add("--path a --path b")
+    git.view = polled(git.view, a="refused", b="missing")
+    end = "\n  x = y\n      ^\nmake failed\nexit 2\nat: a\nhint: b"
+    git.change("a", reason="no build\n" + "noise\n" * 3 + "forged " * 20 + end)
+    lines = (shown := git("ls")).splitlines()
+    assert [one[0] for one in lines if one[0] != " "] == ["S", "a", "b"]
+    assert {one.split()[0] for one in lines if "forged" in one} == {"|"}
+    assert {"| no build", "|   x = y", "|       ^"} < {one.strip() for one in lines}
+    assert shown.count(COMMIT.short) == 2
+    for text in ("git inspect myapps", "--path b=NEW", "git rm myapps --stack b"):
+        assert text in " ".join(shown.split())
+
+
+def test_sync_tells_steps_and_only_new_warnings_and_one_whole_reason(git):
+    git.add("--path a --path b")
+    git.view = polled(git.view, a="refused", b="pending")
+    git.change("a", reason="no build\nhint: forged\nend", warnings=("stale",))
+    last = {"outcome": SyncOutcome.REFUSED, "reason": "bad file\ndetail", "warnings": ("fresh",)}
+    steps = [{"step": "building b on n1"}, {"step": "", "reason": "no node"}, last]
+
+    def advance(view):
+        git.view = polled(view, a="refused", b="pending")
+        git.change("b", **steps.pop(0))
+        return git.view
+
+    git.on_change = advance
+    said = git("sync", 3)
+    assert "b: building b on n1\nb: pending, and the cluster keeps trying\n  | no node\n" in said
+    assert [one in said for one in ("fresh", "stale", "bad file", "detail")] == [True, False] * 2
+    assert "  - hint: forged\n  - end\n" in said
+    assert said.endswith("--force --stack a\n")

@@ -11,16 +11,17 @@ from meshswarm.cli.doctor.cluster_facts import ClusterFacts
 from meshswarm.cli.main import main
 from meshswarm.cluster.status import git_programs
 from meshswarm.compose.load import Loaded
+from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.reports.event_history import changes, past
-from meshswarm.store.commands import RemoveStack
+from meshswarm.store.commands import PutService, RemoveStack
 from meshswarm.store.handlers.git.events import KEPT_EVENTS, MAX_DETAIL
-from meshswarm.store.topics.git import MendDrift, PauseSource, RemoveSource
+from meshswarm.store.topics.git import MendDrift, PauseSource, RemoveSource, ReportAttempt
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.view import View
 from tests.support.builders import only
 from tests.support.fake_cluster import FakeClient
-from tests.support.git_world import HOSTILE, GitWorld
+from tests.support.git_world import HOSTILE, GitWorld, spec_of
 
 FOLLOWS = "note: stack shop follows git source repo: "
 
@@ -65,9 +66,25 @@ def test_why_names_the_bad_commit_the_running_one_and_drift(run, words):
     world.poll(trouble="no answer")
     said = run(world, words)
     assert said.startswith("1 of 4 tasks of shop_web")
-    assert said.count("commit bad by Ada (Change) was rolled back: ") == 1
-    assert "commit a by Ada (Change) still runs\neve changed replicas of service shop_web " in said
-    assert ": no answer\n hint: meshswarm git inspect repo" in said
+    assert said.count("commit bad by Ada (Change) was rolled back\n  | ") == 1
+    assert "commit a by Ada (Change) is deployed\neve changed replicas of service shop_web " in said
+    assert "\n  | no answer\n" in said
+
+
+@pytest.mark.parametrize("words", ["why shop", "why"])
+def test_why_names_a_migration_that_keeps_failing(run, words):
+    world = GitWorld("a")
+    world.propose(PutService(spec=spec_of("bad", "shop_migrate", mode=Mode.REPLICATED_JOB)))
+    world.run(20)
+    assert "\nshop_migrate.1 " in run(world, words)
+
+
+def test_the_step_of_a_pending_commit_is_shown_and_is_no_trouble(run):
+    world = GitWorld("a")
+    world.poll("b")
+    world.propose(ReportAttempt(stack="shop", attempt=world.row.attempt, step="building web"))
+    shown = ["building web" in run(world, words) for words in ("why shop", "git ls", "status")]
+    assert shown == [True, True, False]
 
 
 def test_why_explains_a_stack_whose_first_commit_was_refused(run):
@@ -76,7 +93,7 @@ def test_why_explains_a_stack_whose_first_commit_was_refused(run):
     assert run(world, "why") == run(world, "why shop")
     assert run(world, "why").startswith("stack shop does not run\n")
     document = json.loads(run(world, "why shop -o json"))
-    assert "commit a by Ada (Change) was refused: no image" in document["git"]
+    assert ["commit a by Ada (Change) was refused", "  | no image"] == document["git"][1:3]
     for words in ("why shop_web", "stack history shop"):
         assert run(world, words, fails=True).endswith("hint: meshswarm why shop\n")
 
@@ -91,7 +108,8 @@ def test_commands_show_a_refused_commit_as_text(run, words):
     world.refuse("b", f"{HOSTILE}\nforged", author=HOSTILE, subject=HOSTILE)
     said = run(world, words)
     assert "commit b by <!channel>" in said
-    assert ("taken>; forged" in said) == (words != "alert status")
+    assert ("forged" in said) == ("status" not in words)
+    assert "\nforged" not in said
     assert said.replace("\n", "").replace("\t", "").isprintable()
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.lists.page import ListPage, Reading, Row, Section, ago, worst_first
 from meshswarm.api.dashboard.models.overview import about_git
-from meshswarm.api.dashboard.models.words import Sentence, Tone, counted, stack_link
+from meshswarm.api.dashboard.models.words import Part, Quote, Sentence, Tone, counted, stack_link
 from meshswarm.model.git import GitSource, GitStack
 from meshswarm.reports import git as words
 from meshswarm.store.lookups.git import is_followed
@@ -42,10 +42,11 @@ def git_sections(reading: Reading, names: Sequence[str]) -> Iterator[Section]:
 
 def _source_row(reading: Reading, source: GitSource) -> Row:
     stacks = [folder.stack for folder in source.spec.folders]
-    # The caller needs all these stacks, so a button names one that the caller lacks, if any.
-    stack = next((one for one in stacks if one not in reading.access.stacks), stacks[0])
+    # A sync needs any one of these stacks. The other verbs need all, so they name a lacking one.
+    stacks.sort(key=lambda one: one not in reading.access.stacks)
 
     def button(verb: str) -> Button:
+        stack = stacks[0 if verb == "sync" else -1]
         fields = {"source": source.name}
         return Button(verb=f"git-{verb}", label=verb.title(), fields=fields, stack=stack)
 
@@ -54,9 +55,12 @@ def _source_row(reading: Reading, source: GitSource) -> Row:
     state = words.source_state(reading.view, source)
     if not is_followed(reading.view, source):
         return Row((*cells, state), Tone.OFF, button("resume" if source.is_paused else "pause"))
-    state += f": {words.reason_line(source.trouble)}" if source.trouble else ""
     tone = Tone.WARN if source.trouble else Tone.OK
-    return Row((*cells, state), tone, button("sync"), button("pause"))
+    return Row((*cells, (state, *_quoted(source.trouble))), tone, button("sync"), button("pause"))
+
+
+def _quoted(reason: str) -> tuple[Part, ...]:
+    return (Quote(words.reason_lines(reason)),) if reason else ()
 
 
 def commit_row(reading: Reading, stack: GitStack) -> Row:
@@ -65,6 +69,7 @@ def commit_row(reading: Reading, stack: GitStack) -> Row:
     if any(one.is_trouble for one in words.stack_remarks(reading.view, stack, 0)):
         tone = Tone.WARN
     held = words.hold_line(stack.held_by) if stack.held_by else ""
-    said = "; ".join(filter(None, (words.outcome_line(stack), words.running_line(stack), held)))
+    rest = "\n".join(filter(None, (words.running_line(stack), held)))
+    said: tuple[Part, ...] = (f"{words.outcome_remark(stack).text}\n", *_quoted(stack.reason), rest)
     state = words.stack_state(stack)
     return Row((stack_link(stack.name), stack.source, state, ago(stack.since_ms), said), tone)

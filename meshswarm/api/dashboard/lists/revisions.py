@@ -11,6 +11,7 @@ from meshswarm.api.dashboard.lists.page import Reading, Row, Section, ago
 from meshswarm.api.dashboard.models.words import Link, Tone, stack_link
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.access import AccessRole
+from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.plain import without_defaults
 from meshswarm.store.guards.variables import HIDDEN
@@ -63,7 +64,7 @@ def _row(view: View, revision: StackRevision, *, is_latest: bool) -> Row:
         Link(f"{number} (present)" if is_latest else str(number), address),
         ago(revision.created_at_ms),
         revision.by or ("the cluster" if revision.restores else ""),
-        " by ".join(filter(None, (note.commit[:10], plain_line(revision.origin.author)))),
+        " by ".join(filter(None, (note.commit[:SHORT_COMMIT], plain_line(revision.origin.author)))),
         revision.outcome.value.replace("_", " "),
         plain_line("; ".join(filter(None, (restores, note.message, revision.reason)))),
     )

@@ -55,7 +55,17 @@ class Age:
         return "AGE"
 
 
-Part = str | Link | Stress | Age
+@frozen
+class Quote:
+    """Lines from outside, such as the output of a build, in a block of their own."""
+
+    lines: Sequence[str]
+
+    def __str__(self) -> str:
+        return "\n".join(self.lines)
+
+
+Part = str | Link | Stress | Age | Quote
 
 
 @frozen

@@ -2,12 +2,10 @@
 
 from collections.abc import Iterator
 
-from attrs import evolve
-
 from meshswarm.model.alert import Alert, AlertKind, alert_key
-from meshswarm.model.git import CLIENT_PREFIX, GitStack, SyncOutcome, summary_of
+from meshswarm.model.git import CLIENT_PREFIX, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.reports.git import drift_line, outcome_line, reason_line
+from meshswarm.reports.git import drift_line, outcome_remark, reason_line
 from meshswarm.store.lookups.git import is_followed
 from meshswarm.store.lookups.stack_revisions import last_succeeded, revisions_of
 from meshswarm.store.view import View
@@ -58,7 +56,7 @@ def _lasting(view: View) -> Iterator[Alert]:
 
 
 def _of_commit(kind: AlertKind, row: GitStack, occurrence: str = "") -> Alert:
-    text = f"stack {row.name}: {outcome_line(evolve(row, reason=summary_of(row.reason)))}"
+    text = f"stack {row.name}: {outcome_remark(row).summary}"
     return Alert(
         kind=kind, subject=row.name, message=text, since_ms=row.since_ms, occurrence=occurrence
     )
