@@ -186,6 +186,14 @@ def test_a_hold_outlasts_a_bad_commit_its_revert_and_a_failed_reading():
     assert decode_view(encode_view(log.view)) == log.view
 
 
+def test_a_change_of_the_source_ends_no_hold():
+    log = Log()
+    log.do(RollBackStack(name="shop", to=1), log.poll("c"))
+    log.do(git.PutSource(spec=source_spec("shop", branch="other")))
+    log.do(log.poll("d", content="b"))
+    assert (log.row.held_by, log.row.outcome) == ("ada", SyncOutcome.SUPERSEDED)
+
+
 def test_a_viewer_gets_no_details_of_a_refusal():
     log = Log()
     log.do(log.poll("c"))

@@ -26,6 +26,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import MountKind
+from meshswarm.reports.git import force_command
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import find_revision
 from meshswarm.store.view import Table, View
@@ -80,7 +81,7 @@ def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
         raise Conflict(
             f"stack {row.name} was deployed by hand, and the repository lacks {listed(removed)}",
             hint="commit what is missing, or remove it from the stack and run "
-            f"`meshswarm git sync {row.source} --force`",
+            f"`{force_command(row)}`",
         )
     for one in loaded.writable:
         present = view.service_named(one.service)

@@ -102,7 +102,8 @@ def put_source(transaction: Transaction, command: PutSource) -> Effects:
     is_same = old is not None and (old.spec.url, old.spec.branch) == (spec.url, spec.branch)
     source = evolve(source, spec=spec, branch=source.branch if is_same else spec.branch)
     unapplied = (SyncOutcome.PENDING, SyncOutcome.REFUSED)
-    _read_again(transaction, source, (r for r in stacks_of(view, source) if r.outcome in unapplied))
+    again = (row for row in stacks_of(view, source) if row.outcome in unapplied and not row.held_by)
+    _read_again(transaction, source, again)
     return ((spec.name, "changed" if old else "added"),)
 
 
