@@ -20,6 +20,7 @@ from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
+from meshswarm.features.git.decide.polls import is_behind_another
 from meshswarm.formats.wording import listed
 from meshswarm.model.git import Folder, GitStack
 from meshswarm.model.resolve import Resolve
@@ -47,6 +48,8 @@ async def deploy_folder(
     warn(tell, loaded.warnings)
     if not row.baseline:
         _check_takeover(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded, row)
+    if is_behind_another(view, view.git_sources[row.source], row.name):
+        _check_shared(await client.read(Table.SERVICES), loaded.spec)
     if row.mending and row.baseline:
         earlier = find_revision(await client.read(*HISTORY), row.name, row.baseline).spec
         loaded = evolve(loaded, spec=_with_images_of(earlier, loaded.spec))
@@ -70,6 +73,21 @@ async def deploy_folder(
         await deploy(client, loaded, choices, wait_s=None, tell=told)
     except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
         raise Unavailable(error.message, details=error.details) from error
+
+
+def _check_shared(view: View, stack: StackSpec) -> None:
+    """Raise `Unavailable` if the stack needs a network or volume that no service has yet.
+
+    A deploy would take it for one that a user has made on the hosts.
+    """
+    tasks = [one.spec.task for one in view.services.values()]
+    known = {use.name for task in tasks for use in task.networks}
+    known |= {mount.source or "" for task in tasks for mount in task.mounts}
+    for spec in specs_of(stack):
+        needed = {use.name for use in spec.task.networks if use.external}
+        needed |= {mount.source or "" for mount in spec.task.mounts if mount.external}
+        if missing := sorted(needed - known):
+            raise Unavailable(f"it needs {listed(missing)}, and waits for the stacks before it")
 
 
 def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:

@@ -162,7 +162,9 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
 
     async def late(self, source, root, folder, *more):
         await until(lambda: "waits for the builds" in str(git.view.git_stacks))
-        if folder.stack == "shop" and "shop_page" not in str(git.row("blog").events):
+        if folder.stack == "shop" and not all(
+            "shop_" in str(git.row(one).events) for one in ("blog", "wiki")
+        ):
             raise Unavailable("no node can build")
         await deploy(self, source, root, folder, *more)
 
@@ -174,8 +176,10 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
         file = idle_stack(1, "configs: [page]") + "configs:\n  page: "
         git.server.commit({SHOP: file + "{content: x}"})
         git.server.commit({BLOG: file + "{external: true, name: shop_page}"})
-        await git.add("shop", "blog")
-        assert git.row("blog").outcome is SyncOutcome.SUCCEEDED
+        joining = idle_stack() + "networks: {default: {external: true, name: shop_default}}"
+        git.server.commit({"wiki/compose.yml": joining})
+        await git.add("shop", "blog", "wiki")
+        assert {row.outcome for row in git.view.git_stacks.values()} == {SyncOutcome.SUCCEEDED}
         await git.push({SHOP: file + "{content: y}"})
         await until(lambda: "blog_web keeps the earlier content" in str(git.row().warnings))
 

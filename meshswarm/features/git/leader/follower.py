@@ -194,6 +194,10 @@ class Follower:
             is_read = source.is_read and name not in source.unread
             return is_read and self._checkouts.has(source.commit.id)
 
+        def has_news(source: GitSource, was_behind: bool) -> bool:
+            is_next = was_behind and not polls.is_behind_another(self._view, source, name)
+            return is_next or self._is_asked_since(source)
+
         def is_to_mend() -> bool:
             return bool(self._row(name).drift) and git.is_mended(self._view, self._row(name))
 
@@ -202,10 +206,12 @@ class Follower:
             if not is_pending():
                 break
             source = self._source
+            was_behind = polls.is_behind_another(self._view, source, name)
             await self._deploy(source, folder, attempt)
             if is_pending():
-                is_asked = partial(self._is_asked_since, source)
-                await self._until(is_asked, polls.retry_after_s(failures))
+                await self._until(
+                    partial(has_news, source, was_behind), polls.retry_after_s(failures)
+                )
         while await self._until(is_to_mend):
             version = self._row(name).version
             await asyncio.sleep(polls.MEND_AFTER_S)
