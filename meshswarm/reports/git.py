@@ -19,6 +19,7 @@ MAX_QUOTED = 72
 BRIEF_LINES = 6
 """How many lines of a reason a list shows."""
 
+_BY_HAND = ", with changes by hand"
 _OUTCOMES = {
     SyncOutcome.PENDING: "is not deployed yet",
     SyncOutcome.DEPLOYING: "is being deployed",
@@ -139,7 +140,9 @@ def running_line(stack: GitStack) -> str:
     """Return which commit is deployed in place of the stack's last one; empty if no other is."""
     if stack.applied.id in ("", stack.commit.id):
         return ""
-    return f"commit {commit_line(stack.applied)} is deployed"
+    # After a plain `stack rollback`, the drift is only the difference between the two commits.
+    is_changed = stack.drift and stack.outcome.is_bad
+    return f"commit {commit_line(stack.applied)} is deployed" + (_BY_HAND if is_changed else "")
 
 
 def drift_line(part: str, drift: Drift) -> str:

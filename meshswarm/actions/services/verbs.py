@@ -12,13 +12,23 @@ from attrs import evolve
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.checks.network_specs import as_known, fitted, upgrade_notes
-from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore, note, warning
+from meshswarm.actions.events import (
+    Accepted,
+    Event,
+    Recorder,
+    Result,
+    Tell,
+    ignore,
+    info,
+    note,
+    warning,
+)
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
-from meshswarm.actions.waiting.wait import TABLES, WAIT_S
+from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted
 from meshswarm.client import Client
 from meshswarm.errors import Invalid
 from meshswarm.model.file import FileKind
@@ -117,7 +127,12 @@ async def scale(
         return PutService(spec=evolve(spec, replicas=replicas), version=service.version)
 
     makes = (partial(make, name, replicas) for name, replicas in counts)
-    return await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+    result = await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+    with change_accepted():  # somebody, such as a git source, may have changed the number again
+        view = await client.read(Table.SERVICES)
+    for service in filter(None, map(view.service_named, dict(result.effects))):
+        tell(info(f"{service.spec.name} is scaled to {service.spec.replicas}"))
+    return result
 
 
 async def rollback(

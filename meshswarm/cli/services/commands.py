@@ -29,7 +29,6 @@ from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.complete import complete_service, complete_task
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.pair_arguments import split_count
@@ -153,8 +152,6 @@ def scale(
     wanted = [(name, count) for name, (_, count) in zip(names, wanted, strict=True)]
     wait_s = None if detach else timeout
     act(options_of(ctx, output), partial(verbs.scale, counts=wanted, wait_s=wait_s))
-    for name, count in dict(wanted).items():
-        say(f"{name} is scaled to {count}")
 
 
 for command in (

@@ -116,7 +116,10 @@ def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
     world = with_git()
     shown = sections(world.view, "stack", name="shop")
     _, reason, rest = shown["Last commits"].rows[0].cells[-1]
-    assert (reason.lines[1:], rest) == ([MARKUP], "commit 1a2b3c4 by Ada (Change) is deployed")
+    assert (reason.lines[1:], rest) == (
+        [MARKUP],
+        "commit 1a2b3c4 by Ada (Change) is deployed, with changes by hand",
+    )
     assert "eve changed replicas" in str(shown["Changes by hand"].rows[0])
     assert "1a2b3c4 by Ada" in shown["Revisions"].rows[0].cells
     (row,) = shown["Git sources"].rows

@@ -67,7 +67,9 @@ def test_why_names_the_bad_commit_the_running_one_and_drift(run, words):
     said = run(world, words)
     assert said.startswith("1 of 4 tasks of shop_web")
     assert said.count("commit bad by Ada (Change) was rolled back\n  | ") == 1
-    assert "commit a by Ada (Change) is deployed\neve changed replicas of service shop_web " in said
+    assert (
+        "commit a by Ada (Change) is deployed, with changes by hand\neve changed replicas " in said
+    )
     assert "\n  | no answer\n" in said
 
 
