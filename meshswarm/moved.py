@@ -2,28 +2,39 @@
 
 `moved.txt` has a row for each old name, with the modules that have its content today. A module
 that moved as a whole is the same object under both names. Any other old name is a module that
-looks up missing attributes in its successors.
+looks up missing attributes in its successors. Once a program has used the old name, the module's
+functions also take their arguments by the old names.
 """
 
 import sys
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import CodeType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 
 _PREFIX = "meshswarm."
 
 
 @cache
-def successors() -> dict[str, list[str]]:
-    """Return the present modules for each old name, all as full names."""
+def _rows() -> dict[str, list[str]]:
     with open(__file__.removesuffix(".py") + ".txt", encoding="utf-8") as table:
         rows = [line.split() for line in table if not line.startswith("#")]
+    return {_PREFIX + old: words for old, *words in rows}
+
+
+@cache
+def successors() -> dict[str, list[str]]:
+    """Return the present modules for each old name, all as full names."""
     return {
-        _PREFIX + old: [name if name.startswith("tools.") else _PREFIX + name for name in new]
-        for old, *new in rows
+        old: [one if one.startswith("tools.") else _PREFIX + one for one in words if "=" not in one]
+        for old, words in _rows().items()
     }
+
+
+def renamed_in(old: str) -> dict[str, str]:
+    """Return the present name for each former name of an argument in a module."""
+    return dict(one.split("=") for one in _rows().get(old, ()) if "=" in one)
 
 
 @cache
@@ -66,7 +77,7 @@ class _FormerModule:
     def exec_module(self, module: ModuleType) -> None:
         names = successors().get(module.__name__, [])
         if len(names) == 1:
-            sys.modules[module.__name__] = import_module(names[0])
+            sys.modules[module.__name__] = _with_old_arguments(import_module(names[0]), module)
         elif names:
             vars(module)["__getattr__"] = _look_up_for(module)
 
@@ -81,6 +92,7 @@ class _ReusedName(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
+        _with_old_arguments(module, module)
         vars(module)["__getattr__"] = _look_up_for(module)
 
 
@@ -93,7 +105,32 @@ def _look_up_for(old: ModuleType) -> Callable[[str], object]:
         if not attribute.startswith("__") and not PathFinder.find_spec(attribute, folders):
             for name in successors()[old.__name__]:
                 if hasattr(successor := import_module(name), attribute):
-                    return getattr(successor, attribute)
+                    return getattr(_with_old_arguments(successor, old), attribute)
         raise AttributeError(f"module {old.__name__!r} has no attribute {attribute!r}")
 
     return look_up
+
+
+@cache
+def _with_old_arguments(module: ModuleType, old: ModuleType) -> ModuleType:
+    """Let the module's functions and methods take the arguments in the row of `old`."""
+    for former, present in renamed_in(old.__name__).items():
+        own = [
+            one
+            for one in vars(module).values()
+            if isinstance(one, type) and one.__module__ == module.__name__
+        ]
+        for owner in (module, *own):
+            for name, one in list(vars(owner).items()):
+                if isinstance(one, FunctionType) and present in one.__annotations__:
+                    setattr(owner, name, _also_taking(one, former, present))
+    return module
+
+
+def _also_taking(function: FunctionType, former: str, present: str) -> Callable[..., object]:
+    @wraps(function)
+    def call(*arguments: object, **named: object) -> object:
+        renamed = {present: named.pop(former)} if former in named else {}
+        return function(*arguments, **named, **renamed)
+
+    return call

@@ -2,6 +2,7 @@
 
 import ast
 import importlib
+import inspect
 import re
 import subprocess
 import sys
@@ -9,7 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.moved import successors
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import Board
+from meshswarm.moved import renamed_in, successors
+from tests.agent.assignments import assignment
+from tests.support.builders import service, task_spec
 from tests.support.released import released
 
 PROGRAMS = {"__main__", "exec_helper", "fork_server"}
@@ -23,15 +28,18 @@ WITHDRAWN = {
     "meshswarm.cluster.collector_freeze",
     "meshswarm.cluster.collector_pace",
     "meshswarm.cluster.old_views",
+    "meshswarm.cluster.state_hash.RollingHash.note(omitted)",
     "meshswarm.cluster.state_hash.sampled_keys",
     "meshswarm.codec.make_ready",
     "meshswarm.control.ordered_set.SORTED_AT_ONCE",
     "meshswarm.control.ordered_set.in_order",
     "meshswarm.control.pacing.MAX_WEIGHED",
+    "meshswarm.control.pacing.is_light(dirty)",
     "meshswarm.loop_turns.Allowance",
     "meshswarm.loop_turns.BRIEF_S",
     "meshswarm.loop_turns.TURN_S",
     "meshswarm.making.WeaklyReferable",
+    "meshswarm.store.apply.Applied.omitted",
     "meshswarm.store.assignments.SORTED_AT_ONCE",
     "meshswarm.store.cluster_interface",
     "meshswarm.store.transaction.KEYS_AT_ONCE",
@@ -40,18 +48,49 @@ WITHDRAWN = {
 """Modules and names that only shortened pauses of a node's event loop, or that nothing used."""
 
 
-def defined_in(file: Path) -> list[str]:
-    """The public functions, classes and constants of a module."""
-    names = []
-    for statement in ast.parse(file.read_text()).body:
+def lacking(statements, owner, renamed):
+    """Yield the public names, members and arguments of these definitions that `owner` lacks."""
+    for statement in statements:
         match statement:
-            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
-                names.append(name)
-            case ast.ClassDef(name=name) | ast.AnnAssign(target=ast.Name(id=name)):
-                names.append(name)
-            case ast.Assign(targets=[ast.Name(id=name)]):
-                names.append(name)
-    return [name for name in names if not name.startswith("_") and name not in ("log", "T")]
+            case (
+                ast.FunctionDef(name=name)
+                | ast.AsyncFunctionDef(name=name)
+                | ast.ClassDef(name=name)
+                | ast.AnnAssign(target=ast.Name(id=name))
+                | ast.Assign(targets=[ast.Name(id=name)])
+            ) if name == "__init__" or not (name.startswith("_") or name in ("log", "T")):
+                if not hasattr(owner, name):
+                    if not any(name in inspect.get_annotations(one) for one in bases_of(owner)):
+                        yield name
+                elif isinstance(statement, ast.ClassDef):
+                    members = lacking(statement.body, getattr(owner, name), renamed)
+                    yield from (f"{name}.{one}" for one in members)
+                elif isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):
+                    changed = changed_arguments(statement.args, getattr(owner, name), renamed)
+                    yield from (f"{name}({one})" for one in changed)
+
+
+def bases_of(owner):
+    return owner.__mro__ if isinstance(owner, type) else ()
+
+
+def changed_arguments(old, function, renamed):
+    """Return the old arguments that the function lacks, and the new ones that it requires."""
+    if not callable(function):  # a property
+        return set()
+    present = inspect.signature(function).parameters.values()
+    placed = [one.arg for one in (*old.posonlyargs, *old.args)]
+    required = set(placed[: len(placed) - len(old.defaults)])
+    required |= {
+        a.arg for a, value in zip(old.kwonlyargs, old.kw_defaults, strict=True) if not value
+    }
+    had = {*placed, *(one.arg for one in old.kwonlyargs)} - {"self", "cls"}
+    if hasattr(function, "__wrapped__"):
+        had, required = ({renamed.get(one, one) for one in names} for names in (had, required))
+    named = [one for one in present if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
+    needs = {one.name for one in named if one.default is one.empty}
+    takes_all = any(one.kind is one.VAR_KEYWORD for one in present)
+    return (set() if takes_all else had - {one.name for one in named}) | (needs - required)
 
 
 def has_left_the_package(module: str) -> bool:
@@ -60,7 +99,7 @@ def has_left_the_package(module: str) -> bool:
 
 
 @pytest.mark.slow
-def test_every_name_of_the_release_can_be_imported(tmp_path):
+def test_every_name_and_argument_of_the_release_is_there(tmp_path):
     missing = set()
     for file in sorted(released(tmp_path, "1ccc3a87").rglob("*.py")):
         name = ".".join(file.relative_to(tmp_path).with_suffix("").parts).removesuffix(".__init__")
@@ -71,8 +110,50 @@ def test_every_name_of_the_release_can_be_imported(tmp_path):
         except ModuleNotFoundError:
             missing.add(name)
         else:
-            missing |= {f"{name}.{one}" for one in defined_in(file) if not hasattr(module, one)}
+            old = ast.parse(file.read_text()).body
+            missing |= {f"{name}.{one}" for one in lacking(old, module, renamed_in(name))}
     assert missing == WITHDRAWN
+
+
+def test_a_renamed_argument_keeps_its_old_name():
+    from meshswarm.control.volume_homes import home_of
+
+    def outcome(**named):
+        """Return the object in which the function has looked for the state's fields."""
+        with pytest.raises(AttributeError) as raised:
+            home_of(**named, service=service("web"), slot=1, spec=task_spec())
+        return raised.value.obj
+
+    state = object()
+    assert outcome(whatif=state) is outcome(state=state) is state
+    with pytest.raises(TypeError, match="multiple values"):
+        outcome(whatif=state, state=state)
+
+
+async def test_images_are_still_pulled_for_an_assignment():
+    from meshswarm.agent.runtimes.docker.pinned_images import PinnedImages
+
+    from meshswarm.agent.runtimes.docker.images import Images
+
+    class Engine:
+        host, pulled = "", ()
+
+        def has_image(self, name, platform):
+            return name in self.pulled
+
+        def pull(self, name, *_):
+            self.pulled += (name,)
+            shown.append(board.pulled("t1"))
+
+        def image(self, name):
+            return {"Id": "sha256:id"} if name in self.pulled else None
+
+    engine, board, calls, shown = Engine(), Board(), Calls("engine", 1), []
+    images, digest = Images(engine, calls.run, calls, board), "sha256:" + "a" * 64
+    await images.get(assignment(runs=task_spec(image="app:1")))
+    pinned = PinnedImages(engine, calls.run, images, board)
+    found = await pinned.get(assignment(runs=task_spec(image="app:1", image_digest=digest)))
+    assert (found, shown) == (("app:1", "sha256:id"), ["app:1", f"app@{digest}"])
 
 
 def test_a_moved_module_is_the_same_under_both_names():

@@ -14,7 +14,7 @@ from meshswarm.actions.events import Event, Proposing
 from meshswarm.actions.images import push
 from meshswarm.actions.registries import deploying as registries
 from meshswarm.actions.services import change, verbs
-from meshswarm.actions.stacks import contents, kept_files, project, waiting_tasks
+from meshswarm.actions.stacks import contents, deployed_files, kept_files, project, waiting_tasks
 from meshswarm.actions.stacks import deploy as deploying
 from meshswarm.actions.stacks import plan as planning
 from meshswarm.actions.stacks.dry_run import Planned, dry_run
@@ -29,10 +29,12 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
+from meshswarm.compose.project import Project
 from meshswarm.forecast.forecast import Forecast
 from meshswarm.model.node import Availability
 from meshswarm.model.resolve import Resolve
 from meshswarm.settings import ClientContext, load_client_context
+from meshswarm.store.view import Table
 
 build_and_push = partial(builds.build_and_push, tell=say_notice)
 check_routes = partial(routes.check_routes, tell=say_notice)
@@ -168,3 +170,8 @@ def context_used(options: Options) -> ClientContext:
     """Return the client context that a command uses, if it is a TOML file."""
     named = options.context
     return load_client_context(current().file if named is None else existing(named))
+
+
+async def note_project(client: Client, name: str, project: Project) -> None:
+    """Note that this stack was deployed from the project's file."""
+    deployed_files.note_project(await client.read(Table.STACKS), name, project)

@@ -1,5 +1,6 @@
 """No task gets a part of an archive, and no archive goes over data. The engine is in memory."""
 
+import importlib
 import io
 import tarfile
 from contextlib import asynccontextmanager
@@ -12,6 +13,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK
 from meshswarm.agent.runtimes.docker.volumes.content import Seeds
 from meshswarm.agent.runtimes.docker.volumes.filling import Filling
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
+from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment
@@ -162,3 +164,13 @@ async def test_a_large_archive_fills_only_a_volume_that_never_had_data(
     task = assignment(runs=task_spec(mounts=(mount,)))
     async with seeds.sown(evolve(task, kept_volumes=(engine.name,) * is_kept), tmp_path):
         assert {engine.name: after} == engine.volumes
+
+
+async def test_a_program_of_release_0_3_still_sows_a_volume(engine, tmp_path):
+    former = importlib.import_module("meshswarm.agent.runtimes.docker.volume_content")
+    (tmp_path / "0").write_bytes(tar_of({"page": b""}))
+    seed = FileUse(kind=FileKind.CONFIG, source="seed", target="/d", form=FileForm.SEED)
+    volume = Mount(kind=MountKind.VOLUME, source=engine.name, target="/d")
+    task = assignment(runs=task_spec(mounts=(volume,), files=(seed,)))
+    await former.Seeds(engine, Calls("changes", 1)).sow(task, tmp_path)
+    assert "volume/page" in engine.volumes[engine.name]

@@ -123,6 +123,11 @@ class Taken:
         """Return whether it is streamed to the nodes. Its size and content are then unknown."""
         return not self.contents
 
+    @property
+    def is_idle(self) -> bool:
+        """Return whether it has no effect: an empty folder does not fill a volume."""
+        return self.form is FileForm.SEED and not self.files
+
     def uses(self, target: str) -> tuple[FileUse, ...]:
         """Return the file uses that give a task this file or folder at `target`."""
         mode = 0o555 if self.is_executable else None
@@ -175,6 +180,11 @@ class FilePacker:
             return next((one.kind for one in self._look(source, 1)), None)
         except OSError:
             return None
+
+    def around(self, source: str) -> str:
+        """Return the written folder around a path, other than the project's; empty for none."""
+        outer = (one for one in sorted(self.written) if source.startswith(f"{one}/"))
+        return next((self.path_of(one) for one in outer if one != self._directory), "")
 
     def volume_of(self, source: str) -> str:
         """Return the name of the volume that replaces a folder that services may write."""

@@ -396,7 +396,7 @@ class IdleSlots:
         """Note that a newer view has replaced the last one, and which rows may differ (None:
         all)."""
         if changed is None:
-            self._known, self._rows, self._unsure = {}, {}, {}
+            self.forget()
             return
         touched: set[ServiceId] = set()
         for table, name in changed:
@@ -412,6 +412,10 @@ class IdleSlots:
             if service_id not in view.services and service_id not in view.tasks_by_service:
                 self._known.pop(service_id).forget()
                 self._unsure.pop(service_id, None)
+
+    def forget(self) -> None:
+        """Drop the slots of all services."""
+        self._known, self._rows, self._unsure = {}, {}, {}
 
     def doubt(self, service_id: ServiceId, task_ids: Iterable[TaskId]) -> None:
         """Read these rows again when the service's slots are asked for next."""

@@ -54,7 +54,7 @@ class Surplus:
         """Return the slots whose tasks run on the node."""
         return self._running.get(node_id, ())
 
-    def first(self, most: int, has_data: Callable[[int], bool]) -> list[int]:
+    def first(self, most: int, has_data: Callable[[int], bool] = lambda _: False) -> list[int]:
         """Return the slots to remove first, `most` at most."""
         without_data = filterfalse(has_data, chain(self._idle.last(len(self)), self._fullest()))
         with_data = filter(has_data, self._numbers.last(len(self)))
