@@ -1,4 +1,4 @@
-"""Read or deploy a checkout for the leader. `features/git/leader/workers.py` is the other side.
+"""Read or deploy a checkout for the leader. `features/git/leader/children.py` is the other side.
 
 The imports come late, so that each kind of work loads only its own modules.
 """

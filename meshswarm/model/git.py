@@ -13,10 +13,11 @@ SEALED_LOGIN = "git login"
 """The name under which the logins of sources are sealed. No secret may have it."""
 
 CLIENT_PREFIX = "git@"
-"""With a source's name, the name under which the source acts. Users' names have no `@`."""
+"""The prefix of the client name under which a source acts, as in `git@apps`. Users' names have no
+`@`."""
 
 CLUSTER = "the cluster"
-"""The author of drift that the rollback of a failed update has caused."""
+"""The value of `Drift.by` if the cluster has caused the drift, by undoing a failed update."""
 
 POLL_S = 15.0
 
@@ -98,7 +99,7 @@ class Folder:
 
 @frozen(kw_only=True)
 class SourceSpec:
-    """What a user says about a repository."""
+    """The settings of a git source, as `git add` sets them."""
 
     name: str
     url: str
@@ -129,7 +130,7 @@ class GitSource:
     is_read: bool = False
     """False until the leader has read the folders of the present spec."""
     unread: tuple[str, ...] = ()
-    """The stacks of that commit which the leader must read again, such as for lack of `sops`."""
+    """The stacks that the leader could not load from `commit`, for example without `sops`."""
     edition: int = 0
     """The log index of the last change of spec or commit. Results of earlier polls are refused."""
     asked: int = 0
@@ -194,7 +195,10 @@ class Drift:
 
 @frozen(kw_only=True)
 class Overridden:
-    """The fields of a drifted `GitStack` before a commit. They return with `fallback`."""
+    """The drift and hold that a commit has overwritten.
+
+    They are restored if that commit is rolled back to the revision with the number `fallback`.
+    """
 
     fallback: int
     baseline: int
@@ -214,7 +218,7 @@ class GitStack:
     fingerprint: bytes = b""
     """A keyed digest of all that a deploy of `commit` would send."""
     attempt: int = 0
-    """The log index at which `commit` became due; 0 before the first one."""
+    """The id of the attempt to deploy `commit`: the log index of its start, or 0 before any."""
     outcome: SyncOutcome = SyncOutcome.PENDING
     reason: str = ""
     """Why the commit has not succeeded, in one or more lines."""
@@ -230,11 +234,12 @@ class GitStack:
     applied: Commit = Commit()
     """The commit of the stack's latest revision; without an id after a deploy by hand."""
     baseline: int = 0
-    """The revision against which drift is found: the source's last one, or the rollback from it."""
+    """The revision with which the stack is compared to find drift. It is the last revision that the
+    source has deployed, or the rollback of that revision."""
     deployed: bytes = b""
     """The fingerprint that the source has deployed last."""
     replaced: Mapping[str, bytes] = Factory(dict)
-    """The digests of the contents that the pending attempt has replaced, by `KIND/NAME`."""
+    """The old digest of each config and secret that the attempt has overwritten, by `KIND/NAME`."""
     overridden: Overridden | None = None
     drift: Mapping[str, Drift] = Factory(dict)
     """By the changed part, such as `service shop_web` or `stack shop`."""
@@ -248,7 +253,8 @@ class GitStack:
 
 @frozen(kw_only=True)
 class Reading:
-    """What a commit has in the folder of one stack."""
+    """The result of loading one stack from a commit: its fingerprint, and any reason to refuse
+    it."""
 
     fingerprint: bytes
     """Empty if the leader cannot read the folder now, through no fault of the commit."""

@@ -13,9 +13,9 @@ from meshswarm.features.backup.leader.source import BackupSource
 from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
+from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keeper import GitKeeper
 from meshswarm.features.git.leader.keys import serve_git_keys
-from meshswarm.features.git.leader.workers import Workers
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.features.last_words.leader import LastWordsKeeper
@@ -71,7 +71,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,
         "repository": BackupKeeper(Session(manager, agent.reach, agent.data_dir / FOLDER)).run,
-        "git": GitKeeper(manager, Workers(manager, endpoint), agent.data_dir / "git").run,
+        "git": GitKeeper(manager, Children(manager, endpoint), agent.data_dir / "git").run,
         "image reminders": partial(
             ImageReminders(manager.proposals.propose, agent.reach).run, manager.driver
         ),

@@ -50,8 +50,8 @@ class Remark:
     def lines(self, more: str = "") -> list[str]:
         """Return the sentence, the quoted reason and the hint.
 
-        With `more`, a command that shows it all, a long reason keeps only its summary and its end,
-        where a build has its error.
+        `more` is a command that shows the whole reason. If it is given, a long reason is cut to its
+        first line and its last lines, where a build has its error.
         """
         quoted = [f"  | {line}" for line in reason_lines(self.reason)]
         if more and len(quoted) > BRIEF_LINES + 1:
@@ -112,7 +112,7 @@ def outcome_remark(stack: GitStack, *, names_commit: bool = True) -> Remark:
     subject = f"commit {commit_line(stack.commit)}" if names_commit else "the commit"
     text = f"{subject} {_OUTCOMES[stack.outcome]}"
     if stack.mending:
-        text += f" (a repeat that undoes the changes of {stack.mending})"
+        text += f" (again, to undo what {stack.mending} changed by hand)"
     if is_stuck := stack.outcome is SyncOutcome.PENDING and bool(stack.reason):
         text += ", and the cluster keeps trying"
     if step := step_of(stack):
@@ -131,8 +131,9 @@ def correction(source: GitSource, stack: GitStack) -> str:
         return f"push a correction, or try this commit again:\n       {force_command(stack)}"
     only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""
     return (
-        f"if the file is elsewhere, run `meshswarm git add {source.spec.url} --name {source.name} "
-        f"--path {stack.name}=NEW`; to stop following it, `meshswarm git rm {source.name}{only}`"
+        f"if the file has moved, run `meshswarm git add {source.spec.url} --name {source.name} "
+        f"--path {stack.name}=NEW_FOLDER`; to stop following the stack, run "
+        f"`meshswarm git rm {source.name}{only}`"
     )
 
 
@@ -154,7 +155,7 @@ def drift_line(part: str, drift: Drift) -> str:
 
 def hold_line(by: str) -> str:
     """Return the sentence about a rollback by hand."""
-    return f"the rollback by {by} holds until a commit changes the stack"
+    return f"{by} rolled the stack back, and it stays that way until a commit changes it"
 
 
 def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
@@ -181,16 +182,16 @@ def stack_remarks(
         found.append(evolve(outcome_remark(stack, names_commit=names_commit), hint=hint))
     if running := running_line(stack):
         found.append(Remark(running))
-    is_meant = bool(stack.held_by) or not is_followed(view, source)
+    is_intended = bool(stack.held_by) or not is_followed(view, source)
     changes = {part: one for part, one in stack.drift.items() if one.by != stack.held_by}
     for part, drift in sorted(changes.items())[:NAMED_DRIFT]:
         text = f"{drift_line(part, drift)} {age(drift.at_ms, now_ms)} ago"
-        found.append(Remark(text, is_trouble=not is_meant))
+        found.append(Remark(text, is_trouble=not is_intended))
     if len(changes) > NAMED_DRIFT:
         found.append(Remark(f"{len(changes)} parts in all were changed by hand"))
     if stack.held_by:
-        found.append(Remark(hold_line(stack.held_by), f"to end it now: {again}"))
-    elif stack.drift and not (is_meant or stack.outcome.is_open or is_mended(view, stack)):
+        found.append(Remark(hold_line(stack.held_by), f"to deploy the branch again: {again}"))
+    elif stack.drift and not (is_intended or stack.outcome.is_open or is_mended(view, stack)):
         hint = "" if stack.outcome.is_bad else f"to undo them now: {again}"
         found.append(Remark("the changes by hand last until a commit changes the stack", hint))
     return found

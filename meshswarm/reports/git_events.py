@@ -9,7 +9,7 @@ from meshswarm.store.view import View
 
 
 def git_events(before: View, view: View) -> Iterator[dict[str, Any]]:
-    """Yield the fields of each event since `before`. An empty view stands for the beginning."""
+    """Yield the fields of each event since `before`. An empty `before` yields all."""
     for name, old in sorted(before.git_sources.items()):
         if name not in view.git_sources:
             yield _fields(old, GitEvent(event="removed", at_ms=view.clock_ms))

@@ -3,8 +3,8 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keeper import GitKeeper
-from meshswarm.features.git.leader.workers import Workers
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Folder, SourceSpec
 from meshswarm.store.topics.git import PutSource, SyncSource
@@ -67,6 +67,8 @@ async def following(tmp_path, clients=(OPS_PEER,)):
         async with managers(tmp_path, 1, clients=clients) as cluster, asyncio.TaskGroup() as tasks:
             leader = await cluster.leads()
             node, cache = leader.manager_node, tmp_path / "git-cache"
-            keeper = tasks.create_task(GitKeeper(node, Workers(node, leader.endpoint), cache).run())
+            keeper = tasks.create_task(
+                GitKeeper(node, Children(node, leader.endpoint), cache).run()
+            )
             yield Following(cluster, server, cache)
             keeper.cancel()

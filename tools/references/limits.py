@@ -28,7 +28,7 @@ from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.second_pass import HOLD_S
 from meshswarm.features.git.decide.addresses import MAX_BRANCH, MAX_URL
-from meshswarm.features.git.leader import workers
+from meshswarm.features.git.leader import children as git_children
 from meshswarm.features.git.program import bounded, clone, tree
 from meshswarm.features.git.program.keys import SCAN_S
 from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
@@ -397,10 +397,12 @@ LIMITS = {
         Limit("A path in it", f"{tree.MAX_DEPTH} levels; {_size(tree.MAX_PATH_BYTES)}", UNREAD),
         Limit("The name of a file or folder in it", f"{tree.MAX_NAME_BYTES} bytes", UNREAD),
         Limit("Time to write its files", f"{clone.LOCAL_S:g} s", UNREAD),
-        Limit("Time to load its stacks", f"{workers.READ.seconds} s", "The work is ended"),
-        Limit("Time to build a stack", f"{workers.DEPLOY.seconds:,} s", "The work is ended"),
-        Limit("Commits that are loaded at a time", _number(workers.MAX_READS), "Others wait"),
-        Limit("Stacks that are prepared at a time", _number(workers.MAX_DEPLOYS), "Others wait"),
+        Limit("Time to load its stacks", f"{git_children.READ.seconds} s", "The work is ended"),
+        Limit("Time to build a stack", f"{git_children.DEPLOY.seconds:,} s", "The work is ended"),
+        Limit("Commits that are loaded at a time", _number(git_children.MAX_READS), "Others wait"),
+        Limit(
+            "Stacks that are prepared at a time", _number(git_children.MAX_DEPLOYS), "Others wait"
+        ),
         Limit("SOPS files of a stack", _number(sops.MAX_FILES), "The stack is refused"),
         Limit("Size of a SOPS file", _size(sops.MAX_FILE_BYTES), "The stack is refused"),
         Limit("Characters in a reason or warning", _number(MAX_TEXT), "The text is cut"),

@@ -65,7 +65,8 @@ async def with_current_images(
 def _built_before(view: View, holders: Holders, spec: StackSpec, build: Build, sources: str) -> str:
     """Return the digest of the latest usable image from these sources; empty if there is none.
 
-    The name may have moved on to the image of a commit that has been reverted since.
+    The search goes by the sources, because after `git revert` the image's name still points to the
+    build of the reverted commit.
     """
     if any(image_named(view, name, spec.name) is None for name in build.recipe.names):
         return ""
@@ -92,7 +93,7 @@ async def _name(
 
 
 def _fits(view: View, spec: StackSpec, build: Build, platform: str) -> bool:
-    """Return whether a node of this platform would build the image for its own platform."""
+    """Return whether the image needs this platform, or no particular one."""
     of_nodes = set(map(platform_of, nodes_for(view, spec, build.recipe.names)))
     needed = platform_for(build, of_nodes, platform)
     return not needed or images.platform_of(needed) in (platform, f"{platform.split('/')[0]}/")

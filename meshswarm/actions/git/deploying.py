@@ -87,7 +87,10 @@ def _check_shared(view: View, stack: StackSpec) -> None:
         needed = {use.name for use in spec.task.networks if use.external}
         needed |= {mount.source or "" for mount in spec.task.mounts if mount.external}
         if missing := sorted(needed - known):
-            raise Unavailable(f"it needs {listed(missing)}, and waits for the stacks before it")
+            raise Unavailable(
+                f"it needs the network or volume {listed(missing)}, and waits for the stacks "
+                "whose --path comes earlier"
+            )
 
 
 def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
@@ -116,7 +119,7 @@ def _changes_by_takeover(event: Applied, stack: str) -> Iterator[str]:
     for new in event.after.services_of(stack):
         old = event.before.service_named(new.spec.name)
         if old and (words := spec_changes(old.spec, new.spec, {})):
-            yield f"the repository differs from the deploy by hand of {new.spec.name}: {words}"
+            yield f"{new.spec.name} was deployed by hand, and the repository changes it: {words}"
 
 
 def _with_images_of(earlier: StackSpec, stack: StackSpec) -> StackSpec:

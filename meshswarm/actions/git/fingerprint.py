@@ -29,7 +29,7 @@ The order of `networks` and `extra_hosts` of a task has an effect: a deploy repl
 
 
 def fingerprint(loaded: Loaded, key: bytes) -> bytes:
-    """Return 16 bytes for a stack from `load_folder`. Without `key` they reveal no secret."""
+    """Return 16 bytes for a stack. They are keyed, so they do not help to guess a secret."""
     specs = (*loaded.spec.services, *(job.service for job in loaded.spec.jobs))
     mounts = [one for spec in specs for one in spec.task.mounts]
     mounts += [one for use in loaded.folders for one in use.mounts]

@@ -16,7 +16,7 @@ def read_folder(root: Path, folder: Folder, identity: str, key: bytes) -> Readin
         if loaded := load_folder(root, path, stack, is_named=folder.is_named, identity=identity):
             return Reading(fingerprint=fingerprint(loaded, key))
         outcome = SyncOutcome.MISSING
-        reason = f"its path is {path}; nothing was removed"
+        reason = f"the leader looked in {path}; the stack stays as it is"
     except Unavailable as error:  # such as a missing program
         return Reading(fingerprint=b"", reason=reason_of(error))
     except MeshswarmError as error:

@@ -22,7 +22,7 @@ class SourceChange:
     name: str | None = None
     branch: str | None = None
     paths: Sequence[str] = ()
-    """Each is `[STACK=]FOLDER`, and is followed besides the source's other folders."""
+    """The folders to add to the source, each as `[STACK=]FOLDER`."""
     poll_s: float | None = None
     mends: bool | None = None
     build_on: str | None = None
@@ -77,7 +77,8 @@ def _name(view: View, change: SourceChange, repository: str) -> str:
         return name if name in same else same[0]
     if taken := view.git_sources.get(name):
         raise Conflict(
-            f"git source {name} follows {taken.branch or 'the default branch'} of {taken.spec.url}",
+            f"the name {name} is taken by the git source that follows "
+            f"{taken.branch or 'the default branch'} of {taken.spec.url}",
             hint=f"to change that source, add `--name {name}`; for a second one, give another name",
         )
     if not name:
@@ -123,7 +124,7 @@ def _folders(
         if same is not None:
             if not (same.is_named or (is_missing and is_guess)):
                 raise Conflict(
-                    f"stack {folder.stack} comes from {folder.path}",
+                    f"stack {folder.stack} already comes from {folder.path}",
                     hint=f"to move it, write --path {same.stack}={same.path}; for a second stack, "
                     "write another name before the =",
                 )

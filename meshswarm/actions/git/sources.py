@@ -53,7 +53,7 @@ def chosen_source(view: View, name: str | None) -> GitSource:
         hint = f"name one of them: {listed(names, ' or ')}"
         raise Invalid("the cluster has several git sources", hint=hint)
     if name and name not in names and (stack := view.git_stacks.get(name)):
-        hint = f"name its source, {stack.source}; `rm` and `sync --force` also take --stack {name}"
+        hint = f"use the source {stack.source}; with `rm` or `sync --force`, add --stack {name}"
         raise NotFound(f"{name} is a stack, not a git source", hint=hint)
     return git.find_source(view, names[0] if name is None else name)
 
@@ -117,7 +117,7 @@ def _notices(
     if before and before != names:
         yield note(f"its stacks are now {listed(names)}")
     if taken := [one for one in names if one in view.stacks and one not in before]:
-        yield note(f"the repository takes over what is deployed as {listed(taken)}")
+        yield note(f"the source takes over these existing stacks: {listed(taken)}")
 
 
 async def sync_source(
@@ -134,7 +134,7 @@ async def sync_source(
         rows = git.stacks_of(view, source)
         again = tuple(r.name for r in rows if (r.outcome.is_bad or r.drift) and not r.held_by)
         for row in (held := [row for row in rows if row.held_by]):
-            why = f"the rollback by {row.held_by} holds; `{force_command(row)}` ends the hold"
+            why = f"{row.held_by} rolled it back; `{force_command(row)}` deploys it anyway"
             tell(note(f"stack {row.name} is skipped, because {why}"))
         if not (again or held):
             tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))

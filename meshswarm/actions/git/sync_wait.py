@@ -32,7 +32,7 @@ _ERRORS = {
     SyncOutcome.MISSING: NotFound,
     SyncOutcome.SUPERSEDED: Conflict,
 }
-"""The error that `deploy` has for each outcome. Among several stacks, the first row counts."""
+"""The error for each outcome, as in `deploy`. If several stacks fail, the first listed decides."""
 
 
 class Unreadable(Unavailable):
@@ -62,7 +62,7 @@ async def synced(
 
 
 class SyncWait:
-    """Judges one view after the other, and tells each step once."""
+    """Checks in each new view whether the sync has ended, and reports each step once."""
 
     def __init__(self, view: View, name: str, stacks: Collection[str], tell: Tell) -> None:
         source = git.find_source(view, name)

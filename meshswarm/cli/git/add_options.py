@@ -79,7 +79,7 @@ BuildOn = Annotated[
     typer.Option(
         "--build-on",
         metavar="NODE",
-        help="Build images on this node. With '', the leader chooses a node again.",
+        help="Build images on this node. Give an empty name to let the leader choose again.",
         autocompletion=complete_node,
     ),
 ]
@@ -133,7 +133,7 @@ HostKey = Annotated[
     typer.Option(
         "--host-key",
         metavar="SHA256:...",
-        help="Trust only the SSH key of the server that has this fingerprint. If that key"
+        help="Accept the SSH server only if its host key has this fingerprint. If that key"
         " changes, give its new fingerprint here.",
         show_default="the keys at the first contact",
     ),

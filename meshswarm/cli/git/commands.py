@@ -196,14 +196,15 @@ def sync(
         bool,
         typer.Option(
             "--force",
-            help="Deploy failed and drifted stacks again, except those that a rollback holds.",
+            help="Also deploy each stack whose last commit was bad, or that was changed by hand. "
+            "Stacks that you have rolled back are skipped.",
         ),
     ] = False,
     stacks: Annotated[
         list[str] | None,
         _stack_option(
-            help="With --force, deploy only this stack again, whatever its state. This ends the "
-            "hold of a rollback. Repeat it for more stacks."
+            help="With --force, deploy only this stack again, whatever its state. This also "
+            "overrides a rollback by hand. Repeat it for more stacks."
         ),
     ] = None,
     detach: Detach = False,
@@ -217,7 +218,7 @@ def sync(
     Example: `meshswarm git sync apps`
     """
     if stacks and not force:
-        raise typer.BadParameter("--stack needs --force; a new commit reaches all its stacks")
+        raise typer.BadParameter("--stack needs --force; a plain sync deploys all changed stacks")
     options, wait_s = options_of(ctx, output), None if detach else timeout
     forced, tell = (stacks or []) if force else None, options.on_notice
     _show_after(options, lambda client: sources.sync_source(client, source, forced, wait_s, tell))

@@ -131,7 +131,7 @@ def test_the_correction_of_a_url_also_corrects_the_name_of_its_stack(git):
         ("add URL --token-file /dev/null", 3, "is empty"),
         ("add URL --token-file /dev/zero", 3, "more than"),
         ("add URL --token-file absent", 3, "cannot read"),
-        ("sync shop", 5, "its source, myapps"),
+        ("sync shop", 5, "use the source myapps"),
         ("sync --stack shop", 2, "--force"),
         ("sync --force --stack x", 5, "no stack 'x'"),
         ("pause ''", 5, "no git source"),

@@ -146,7 +146,7 @@ def test_events_outlast_their_states_and_reach_a_reader_that_lags():
         "shop mending: commit b by Ada (Change) undoes the changes of eve",
         "shop mended: commit b by Ada (Change)",
         "shop drifted: eve changed command of service shop_web",
-        "shop held: the rollback by eve holds until a commit changes the stack",
+        "shop held: eve rolled the stack back, and it stays that way until a commit changes it",
         "shop pending: commit c by Ada (Change)",
         "shop refused: commit c by Ada (Change): no image",
         "repo paused: by eve",

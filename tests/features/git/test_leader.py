@@ -8,9 +8,9 @@ import pytest
 
 from meshswarm.errors import Unavailable
 from meshswarm.features.git.decide import polls
-from meshswarm.features.git.leader import workers
+from meshswarm.features.git.leader import children
+from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import AGE
-from meshswarm.features.git.leader.workers import Workers
 from meshswarm.formats.age_keys import recipient_of
 from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
@@ -118,7 +118,7 @@ async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch
 async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
     tmp_path, monkeypatch
 ):
-    deploy, calls = Workers.deploy, []
+    deploy, calls = Children.deploy, []
 
     async def unreliable(*arguments):
         calls.append(git.row().reason)
@@ -131,7 +131,7 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
             raise Unavailable("no node can build")
         await deploy(*arguments)
 
-    monkeypatch.setattr(Workers, "deploy", unreliable)
+    monkeypatch.setattr(Children, "deploy", unreliable)
     monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack()})
@@ -153,12 +153,12 @@ async def test_a_stack_that_was_deployed_by_hand_loses_neither_services_nor_data
         assert git.view.services == before
         await git.push({BLOG: idle_stack(1, "volumes: ['/srv/blog/data:/data']")})
         await until(
-            lambda: "by hand of blog_web: image app -> app:1" in str(git.row("blog").warnings)
+            lambda: "the repository changes it: image app -> app:1" in str(git.row("blog").warnings)
         )
 
 
 async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkeypatch):
-    deploy = Workers.deploy
+    deploy = Children.deploy
 
     async def late(self, source, root, folder, *more):
         await until(lambda: "waits for the builds" in str(git.view.git_stacks))
@@ -168,9 +168,9 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
             raise Unavailable("no node can build")
         await deploy(self, source, root, folder, *more)
 
-    monkeypatch.setattr(Workers, "deploy", late)
-    monkeypatch.setattr(workers, "MAX_DEPLOYS", 1)
-    monkeypatch.setattr(workers, "QUIET_WAIT_S", 0)
+    monkeypatch.setattr(Children, "deploy", late)
+    monkeypatch.setattr(children, "MAX_DEPLOYS", 1)
+    monkeypatch.setattr(children, "QUIET_WAIT_S", 0)
     monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
     async with following(tmp_path) as git:
         file = idle_stack(1, "configs: [page]") + "configs:\n  page: "

@@ -1,4 +1,4 @@
-"""Find the troubles of git sources and their stacks, and the alerts that a bad commit covers."""
+"""Find the alerts of git sources, and the alerts of services that a bad commit's alert replaces."""
 
 from collections.abc import Iterator
 
@@ -65,7 +65,8 @@ def _of_commit(kind: AlertKind, row: GitStack, occurrence: str = "") -> Alert:
 def is_of_commit(view: View, alert: Alert) -> bool:
     """Return whether a commit has caused this failure, and has or will get its own alert.
 
-    Silencing would not do: the failure comes before the commit's outcome, and can outlast it.
+    The caller drops such an alert. To silence it only while `commit_failed` fires is not enough,
+    because the failure begins before that alert and can end after it.
     """
     service = view.service_named(alert.subject) if alert.kind in _EFFECTS else None
     row = view.git_stacks.get(service.spec.stack or "") if service else None

@@ -23,7 +23,7 @@ def is_same_reason(one: str, other: str) -> bool:
 
 
 def result_of(source: GitSource, found: Found | None) -> RecordPoll:
-    """Return the command for a poll. A stack that could not be read is the source's trouble."""
+    """Return the command that records a poll. If a stack was not loaded, `trouble` says why."""
     trouble = ""
     if found is not None and found.unread:
         trouble = f"stack {found.unread[0]}: {found.readings[found.unread[0]].reason}"[:MAX_TEXT]

@@ -1,1 +1,1 @@
-"""The part of the leader that polls repositories, and has child processes deploy them."""
+"""Poll repositories on the leader, and deploy their stacks in child processes."""

@@ -26,7 +26,7 @@ class Checkouts:
         return bool(commit_id) and self.commit.id == commit_id and self._newest.is_dir()
 
     async def renew(self, clone: Clone, branch: str) -> None:
-        """Fetch the branch, and write its newest commit."""
+        """Fetch the branch, and check out its newest commit into a new folder."""
         await asyncio.to_thread(self._prepare, {self._newest, *self._used})
         commit, place = await clone.fetch(branch), self._folder / secrets.token_hex(8)
         await clone.write(commit.id, place)

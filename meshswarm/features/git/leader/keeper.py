@@ -1,4 +1,4 @@
-"""Run a follower for each git source while this manager leads."""
+"""Run a poller for each git source while this manager leads."""
 
 import asyncio
 import logging
@@ -7,8 +7,8 @@ from collections.abc import Container
 from pathlib import Path
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.features.git.leader.follower import TABLES, Follower
-from meshswarm.features.git.leader.workers import Workers
+from meshswarm.features.git.leader.children import Children
+from meshswarm.features.git.leader.poller import TABLES, Poller
 from meshswarm.model.git import GitSource, SourceSpec
 from meshswarm.store.lookups.git import is_followed
 from meshswarm.store.view import Table
@@ -19,10 +19,10 @@ RESTART_S = 15.0
 
 
 class GitKeeper:
-    """A part of each manager. `folder` has a cache for each source, under the source's id."""
+    """Starts and stops the pollers on the leader. `folder` has a cache for each source's id."""
 
-    def __init__(self, manager: ManagerNode, workers: Workers, folder: Path) -> None:
-        self._manager, self._workers, self._folder = manager, workers, folder.absolute()
+    def __init__(self, manager: ManagerNode, children: Children, folder: Path) -> None:
+        self._manager, self._children, self._folder = manager, children, folder.absolute()
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -42,7 +42,7 @@ class GitKeeper:
                     }
                     old = [key for key, (spec, _) in running.items() if due.get(key) != spec]
                     if ending := [task for key in old if (task := running.pop(key)[1]).cancel()]:
-                        await asyncio.wait(ending)  # the next follower uses the same cache
+                        await asyncio.wait(ending)  # the next poller uses the same cache
                         continue
                     for key in due.keys() - running.keys():
                         task = group.create_task(self._follow(sources[key]), name="git source")
@@ -55,7 +55,7 @@ class GitKeeper:
     async def _follow(self, source: GitSource) -> None:
         while True:
             try:
-                await Follower(self._manager, self._workers, source, self._folder / source.id).run()
+                await Poller(self._manager, self._children, source, self._folder / source.id).run()
             except Exception:  # no repository may end one leader after the other
                 log.exception("following git source %s has failed", source.name)
                 await asyncio.sleep(RESTART_S)

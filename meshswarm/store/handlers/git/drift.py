@@ -33,7 +33,7 @@ def parts_of(view: View, stack: str) -> dict[str, object]:
 
 
 def changed_parts(before: View, after: View, revision: StackRevision) -> set[str]:
-    """Return the parts that differ between the views in something that the file decides."""
+    """Return the parts that differ between the views in a setting of the Compose file."""
     had, has = (parts_of(view, revision.spec.name) for view in (before, after))
 
     def differ(old: object, new: object) -> bool:

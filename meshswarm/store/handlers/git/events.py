@@ -16,7 +16,7 @@ KEPT_EVENTS = 30
 MAX_DETAIL = 500
 
 MAX_PARTS = 5
-"""How many parts that one log entry has changed by hand get an event."""
+"""The largest number of `drifted` events that one log entry adds to a stack."""
 
 
 def record_events(transaction: Transaction, before: View) -> None:

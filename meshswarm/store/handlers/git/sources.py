@@ -70,7 +70,7 @@ def check_source(view: View, spec: SourceSpec) -> None:
 def _check_stacks(view: View, spec: SourceSpec, stacks: list[str]) -> None:
     role, limit = spec.access.role, spec.access.stacks
     if role is AccessRole.VIEW or (limit and role is AccessRole.ADMIN):
-        raise Invalid("a git source needs the role deploy, or the role admin for all stacks")
+        raise Invalid("a git source needs the role deploy or admin, and admin cannot be limited")
     hint = "give the stack another name with --path NAME=FOLDER"
     for name in stacks:
         if stacks.count(name) > 1:
@@ -146,7 +146,7 @@ def sync_source(transaction: Transaction, command: SyncSource) -> Effects:
 
 
 def _read_again(transaction: Transaction, source: GitSource, forced: Iterable[GitStack]) -> None:
-    """Store the source so that the next poll reads its folders, and finds these stacks changed."""
+    """Ask for a poll that loads all folders, and deploys the `forced` stacks in any case."""
     for row in forced:
         _put(transaction, evolve(row, is_forced=True))
     source = evolve(source, is_read=False, asked=source.asked + 1, edition=transaction.view.index)
@@ -198,7 +198,7 @@ def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
 
 def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
     if row.held_by and not row.is_forced and reading.fingerprint == row.deployed:
-        why = f"{row.held_by} has rolled back this very version"
+        why = f"it has the same files as the version that {row.held_by} undid"
         reading = evolve(reading, outcome=SyncOutcome.SUPERSEDED, reason=why)
     row = evolve(taken_back(transaction, row), is_forced=False, step="")
     row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
@@ -207,7 +207,7 @@ def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
 
 
 def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
-    """Record the report. Once the stack has its revision, only that decides the outcome."""
+    """Record the report. Once the attempt has made a revision, only the warnings count."""
     row = transaction.view.git_stacks.get(command.stack)
     if row is None or row.attempt != command.attempt:
         raise Conflict(f"stack {command.stack} has a newer commit")

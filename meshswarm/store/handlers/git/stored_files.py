@@ -1,7 +1,7 @@
 """Take back the configs and secrets that a git source has stored for a commit that never ran.
 
-A deploy stores them before it changes the stack. Services keep their contents anyway, but the next
-run of a job would get the new ones.
+A deploy stores them before it changes the stack. Running services keep the old contents, but the
+next run of a job would get the new ones.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from meshswarm.store.view import View
 
 
 def with_replaced(before: View, view: View, row: GitStack, *, is_by_source: bool) -> GitStack:
-    """Return the row with the contents that the source has replaced, and nobody else since."""
+    """Add to `replaced` the files that the source overwrote, and drop those that others changed."""
     replaced = dict(row.replaced)
     for kind, name in _own_files(view, row.name):
         if (old := before.file(kind, name)) is not None and old != view.file(kind, name):
@@ -29,7 +29,7 @@ def with_replaced(before: View, view: View, row: GitStack, *, is_by_source: bool
 
 
 def taken_back(transaction: Transaction, row: GitStack) -> GitStack:
-    """Restore the replaced contents that some revision keeps, and return the row without them."""
+    """Restore each file in `replaced` whose old content a revision has, and empty `replaced`."""
     view = transaction.view
     for kind, name in _own_files(view, row.name) if row.replaced else ():
         file = kept_file(view, kind, name, row.replaced.get(pin_key(kind, name)))

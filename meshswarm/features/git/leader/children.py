@@ -1,4 +1,4 @@
-"""Have child processes read and deploy the stacks of a checkout. `cli/for_git.py` is the child."""
+"""Load and deploy the stacks of a checkout in child processes, which run `cli/for_git.py`."""
 
 import asyncio
 import sys
@@ -29,7 +29,7 @@ MAX_READS, MAX_DEPLOYS = 2, 4
 QUIET_WAIT_S = 60.0
 
 
-class Workers:
+class Children:
     """Starts the children of one manager. Keys reach them through a pipe."""
 
     def __init__(self, manager: ManagerNode, endpoint: Endpoint) -> None:

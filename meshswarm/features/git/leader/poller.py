@@ -1,6 +1,6 @@
 """Follow one source: poll its branch, and deploy each of its stacks when an attempt is due.
 
-All progress is in the log. So a follower can be cancelled at any moment, and the next one, on any
+All progress is in the log. So a poller can be cancelled at any moment, and the next one, on any
 manager, goes on from the rows.
 """
 
@@ -27,8 +27,8 @@ from meshswarm.errors import (
 )
 from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader.checkouts import Checkouts
+from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import opened_login
-from meshswarm.features.git.leader.workers import Workers
 from meshswarm.features.git.program.clone import Clone
 from meshswarm.model.git import (
     MAX_TEXT,
@@ -48,7 +48,7 @@ log = logging.getLogger("meshswarm.git")
 
 TABLES = frozenset(git.TABLES)
 
-_PASSING = (Unavailable, WaitTimedOut, SessionExpired)
+_TRANSIENT = (Unavailable, WaitTimedOut, SessionExpired)
 """The errors that are not the fault of a commit."""
 
 _LACKING = (NotFound, Conflict, Denied)
@@ -65,13 +65,13 @@ class _Unreadable:
     due_s: float
 
 
-class Follower:
-    """Works for one spec of a source, with a cache in `folder`."""
+class Poller:
+    """Polls a source and deploys its stacks, until its spec changes. `folder` is the cache."""
 
     def __init__(
-        self, manager: ManagerNode, workers: Workers, source: GitSource, folder: Path
+        self, manager: ManagerNode, children: Children, source: GitSource, folder: Path
     ) -> None:
-        self._manager, self._feed, self._workers = manager, manager.driver.feed, workers
+        self._manager, self._feed, self._children = manager, manager.driver.feed, children
         self._first, self._folder = source, folder
         self._checkouts = Checkouts(folder / "checkouts")
         self._unreadable: _Unreadable | None = None
@@ -80,7 +80,7 @@ class Follower:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as group:
             for folder in self._first.spec.folders:
-                group.create_task(self._keep(folder), name="git stack")
+                group.create_task(self._run_attempts(folder), name="git stack")
             while True:
                 source = self._source
                 pause_s = await self._poll(source)
@@ -94,7 +94,7 @@ class Follower:
 
     @property
     def _source(self) -> GitSource:
-        """Return the source's row; an outdated one if this follower is about to be cancelled."""
+        """Return the source's row; an outdated one if this poller is about to be cancelled."""
         row = self._view.git_sources.get(self._first.name)
         is_ours = row is not None and (row.id, row.spec) == (self._first.id, self._first.spec)
         return row if row is not None and is_ours else self._first
@@ -141,7 +141,7 @@ class Follower:
         return pause_s if is_recorded else polls.FIRST_RETRY_S
 
     async def _new_commit(self, source: GitSource) -> Found | None:
-        """Return the branch's commit, unless the state has it. Downloads that fail become rarer."""
+        """Return the branch's commit, or None if it is recorded. Failed downloads back off."""
         login = opened_login(self._manager.encryption, source.spec.login)
         clone = Clone(self._folder / "clone", source.spec.url, login)
         branch, head = await clone.head(source.branch)
@@ -157,7 +157,7 @@ class Follower:
             if is_known and source.is_read and not source.unread:
                 return None
             with self._checkouts.newest() as root:
-                readings = await self._workers.read(source, root)
+                readings = await self._children.read(source, root)
         except MeshswarmError as error:
             failures = last.failures + 1 if last else 1
             due_s = time.monotonic() + polls.retry_after_s(failures)
@@ -167,22 +167,22 @@ class Follower:
 
     # --- the stacks ---------------------------------------------------------------------------
 
-    async def _keep(self, folder: Folder) -> None:
+    async def _run_attempts(self, folder: Folder) -> None:
         """Work on each attempt of a stack, until a newer attempt takes its place."""
         name, attempt = folder.stack, 0
 
-        def is_superseded() -> bool:
+        def has_newer_attempt() -> bool:
             return self._row(name).attempt not in (0, attempt)
 
-        await self._until(is_superseded)
+        await self._until(has_newer_attempt)
         while True:
             attempt = self._row(name).attempt
             async with asyncio.TaskGroup() as group:
-                work = group.create_task(self._see_through(folder, attempt), name="git deploy")
-                await self._until(is_superseded)
+                work = group.create_task(self._deploy_and_mend(folder, attempt), name="git deploy")
+                await self._until(has_newer_attempt)
                 work.cancel()
 
-    async def _see_through(self, folder: Folder, attempt: int) -> None:
+    async def _deploy_and_mend(self, folder: Folder, attempt: int) -> None:
         """Deploy the stack if that is still due, and then watch it for drift."""
         name = folder.stack
 
@@ -219,7 +219,11 @@ class Follower:
                 await self._propose(MendDrift(stack=name, version=version))
 
     async def _deploy(self, source: GitSource, folder: Folder, attempt: int) -> None:
-        """Try once to deploy the stack. A refusal is final if nothing has changed meanwhile."""
+        """Try once to deploy the stack.
+
+        An error refuses the commit, unless it is temporary, comes from a concurrent change, or may
+        end once an earlier stack is deployed.
+        """
         name, warnings, reason, is_refused = folder.stack, list[str](), "", False
         report, before = partial(ReportAttempt, stack=name, attempt=attempt), self._view
 
@@ -231,14 +235,14 @@ class Follower:
 
         try:
             with self._checkouts.newest() as root:
-                async with self._workers.turn(lambda why: self._propose(report(reason=why))):
-                    await self._workers.deploy(source, root, folder, attempt, take)
+                async with self._children.turn(lambda why: self._propose(report(reason=why))):
+                    await self._children.deploy(source, root, folder, attempt, take)
         except MeshswarmError as error:
             is_changed = before.stacks.get(name) != self._view.stacks.get(name)
             if isinstance(error, Conflict) and (is_changed or self._is_asked_since(source)):
                 return
             may_wait = isinstance(error, _LACKING) and polls.is_behind_another(before, source, name)
-            reason, is_refused = reason_of(error), not (may_wait or isinstance(error, _PASSING))
+            reason, is_refused = reason_of(error), not (may_wait or isinstance(error, _TRANSIENT))
         row = self._row(name)
         if row.outcome is not SyncOutcome.PENDING and reason:  # the cluster had accepted the stack
             warnings.insert(0, reason)
