@@ -28,12 +28,22 @@ async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict
         labels = _labels(loaded.spec.name, file, present)
         version = 0 if present is None else present.version
         command = await put(client, file.kind, file.name, file.data, labels, version)
-        outcome = await client.propose(command)
-        is_same = outcome.effects == ((file.name, "unchanged"),)
-        versions[pin_key(file.kind, file.name)] = Version(version if is_same else outcome.index)
+        if not _is_stored(command, present):  # `events` would report it as a change
+            outcome = await client.propose(command)
+            version = version if outcome.effects == ((file.name, "unchanged"),) else outcome.index
+        versions[pin_key(file.kind, file.name)] = Version(version)
     if loaded.taken:
         tell(info(f"sent files of the project: {in_words(loaded.taken)}"))
     return versions
+
+
+def _is_stored(command: Command, present: Config | Secret | None) -> bool:
+    match command, present:
+        case PutConfig() as new, Config() as old:
+            return (new.data, new.labels) == (old.data, old.labels)
+        case PutSecret() as sealed, Secret() as kept:
+            return (sealed.digest, sealed.labels) == (kept.digest, kept.labels)
+    return False
 
 
 def trial_commands(view: View, loaded: Loaded) -> list[Command]:
