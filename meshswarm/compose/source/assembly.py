@@ -16,6 +16,7 @@ from meshswarm.compose.source import encrypted_variables, merging, yaml_source
 from meshswarm.compose.source.expansion import expanded
 from meshswarm.compose.source.interpolate import Encrypted, Variables
 from meshswarm.compose.source.yaml_source import Entry, Node, Origin
+from meshswarm.formats import sops_files
 
 Read = Callable[[str], bytes | None]
 """Returns the content of the file at an absolute path, or None if there is no such file."""
@@ -64,6 +65,10 @@ class Assembler:
 
         A file that cannot be read is reported, and has none.
         """
+        if sops_files.format_of(data) is not None:
+            advice = "decrypt it, and move its passwords into the encrypted files of secrets"
+            self._report.at(origin.file).fault(0, "", f"is encrypted with SOPS; {advice}")
+            return ComposeFile(path, ())
         return ComposeFile(path, yaml_source.parse(data, self._report, origin))
 
     def assembled(

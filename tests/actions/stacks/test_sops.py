@@ -240,7 +240,7 @@ def test_ciphertext_is_refused_where_nothing_opens_it():
     of_build = BY_FILE.replace("secrets: [pw]", "build: {context: ., secrets: [pw]}")
     assert "not opened for a build" in refusal(of_build, {"pw": dotenv()})
     assert "encrypted twice" in refusal(BY_FILE, {"pw": encrypted(dotenv(), OURS)})
-    assert "sops" in refusal(encrypted(WEB.encode(), OURS, "yaml").decode(), {})
+    assert "decrypt it" in refusal(encrypted(WEB.encode(), OURS, "yaml").decode(), {})
     assert "of the type yaml" in refusal(WEB, {".env": encrypted(b"PW: hunter2", OURS, "yaml")})
     assert "must not be encrypted" in refusal(WEB, {".env": dotenv(b"COMPOSE_PROFILES=hunter2")})
     for data in (dotenv(), encrypted(b"PW=hunter2", OURS)):
