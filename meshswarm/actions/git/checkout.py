@@ -28,6 +28,7 @@ from meshswarm.compose.stack_name import stack_name
 from meshswarm.errors import Invalid, NotFound
 
 _UNSET = re.compile(r"(.* is not set); an empty string is used", re.DOTALL)
+_MISSING = re.compile(r"(.*): the folder is not in the project, so the service gets an empty one")
 _SET_IT = "give it a default, or commit it in `.env`; for passwords see `meshswarm help git`"
 
 
@@ -53,8 +54,8 @@ def load_folder(
         loaded = load_opened(evolve(project, name=stack), files.read, files.look, identity)
         if not is_named:
             _check_name(project, files.read, path, stack)
-        if faults := [*_unset_variables(loaded), *_needs_of_folder(loaded)]:
-            message = f"{project.files[0].shown} needs more than the repository has"
+        if faults := [*_unset_variables(loaded), *_missing_folders(loaded), *_uses_of_pwd(loaded)]:
+            message = f"{project.files[0].shown} uses a variable or path that the repository lacks"
             raise Invalid(message, details=faults[:MAX_TOLD])
         warnings = (*_check_folders(files, loaded), *loaded.warnings)
         builds = tuple(_on_disk(files, one) for one in loaded.builds if "@" not in one.image)
@@ -111,8 +112,8 @@ def _check_name(project: Project, read: Read, path: str, stack: str) -> None:
     report.raise_faults()
     if name != stack:
         raise Invalid(
-            f"{report.file} names its stack {name:.80}, so {stack} would be a second copy "
-            "with empty volumes",
+            f"{report.file} names its stack {name:.80}, but this folder would become the stack "
+            f"{stack}, with new, empty volumes",
             hint=f"choose the name: `meshswarm git add URL --path {name:.80}={path}`",
         )
 
@@ -127,8 +128,13 @@ def _unset_variables(loaded: Loaded) -> Iterator[str]:
             yield f"{spec.name}: the variable {name:.80} is not set; {_SET_IT}"
 
 
-def _needs_of_folder(loaded: Loaded) -> Iterator[str]:
-    """Yield an error for each part that has the path of the project, as `$PWD` gives it."""
+def _missing_folders(loaded: Loaded) -> Iterator[str]:
+    for found in filter(None, map(_MISSING.fullmatch, loaded.warnings)):
+        yield f"{found[1]}: the folder is missing; if it is meant to be empty, commit a `.gitkeep`"
+
+
+def _uses_of_pwd(loaded: Loaded) -> Iterator[str]:
+    """Yield an error for each service, job, file or build that has the project's absolute path."""
     mounted = {content.name for one in loaded.taken for content in one.contents}
     parts: list[tuple[str, object]] = [
         *((one.name, one) for one in loaded.spec.services),
@@ -160,9 +166,8 @@ def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
         names = (posixpath.basename(one.path) for one in entries if one.kind is EntryKind.FILE)
         if is_volume and any(not name.startswith((".git", ".keep")) for name in names):
             yield (
-                f"commits that change `{source}` do not reach {use.service}: a folder that a "
-                "service may write only fills a new volume. Write `:ro` behind the mount if the "
-                "service only reads it"
+                f"commits that change `{source}` do not reach {use.service}: a writable folder is "
+                "copied into a volume only once. Add `:ro` if the service only reads it"
             )
 
 

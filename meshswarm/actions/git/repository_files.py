@@ -18,8 +18,13 @@ TOP = "/(repository)"
 MAX_LINKS = 40
 """How many links one path may pass, as in Linux."""
 
-_NOT_FETCHED = {"(submodule)": "a submodule", "(git-lfs)": "stored in Git LFS"}
-"""The targets of the links that a checkout has in place of content from other servers."""
+_FETCH = "which the cluster does not fetch; commit its content as plain files"
+_NOT_FETCHED = {
+    "(submodule)": f"a submodule, {_FETCH}",
+    "(git-lfs)": f"stored in Git LFS, {_FETCH}",
+    "(git-crypt)": "encrypted with git-crypt, which the cluster cannot open; use SOPS for secrets",
+}
+"""A checkout has a link in place of each such file. The keys are the targets of those links."""
 
 
 class Refused(OSError):
@@ -76,7 +81,7 @@ class RepositoryFiles:
             return project_files.look(self.on_disk(path), limit)
 
     def check_fetched(self, folder: str, paths: Iterable[str]) -> None:
-        """Refuse submodules and files of Git LFS among these entries of a folder's listing."""
+        """Refuse the entries of a folder's listing whose content the checkout lacks."""
         start = f"{self.resolve(folder)}/".removeprefix(f"{TOP}/")
         for path in paths:
             self._target(start + path)
@@ -92,10 +97,7 @@ class RepositoryFiles:
             return ""
         target = os.readlink(place) if is_link else ""
         if kind := _NOT_FETCHED.get(target):
-            raise Refused(
-                f"`{relative:.200}` is {kind}, which the cluster does not fetch; "
-                "commit its content as plain files"
-            )
+            raise Refused(f"`{relative:.200}` is {kind}")
         return target
 
 

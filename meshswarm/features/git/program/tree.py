@@ -3,7 +3,7 @@
 import hashlib
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from stat import S_IFDIR, S_IFLNK, S_IXUSR
 from typing import IO, NamedTuple
@@ -17,11 +17,11 @@ MAX_BYTES = 1 << 30
 MAX_DEPTH, MAX_NAME_BYTES, MAX_PATH_BYTES = 64, 255, 2048
 PIECE_BYTES = 256 << 10
 
-SUBMODULE, LFS = b"(submodule)", b"(git-lfs)"
+SUBMODULE, LFS, CRYPT = b"(submodule)", b"(git-lfs)", b"(git-crypt)"
 """The targets of the dangling links that stand for content which the commit does not have."""
 
 _GITLINK = 0o160000
-_RESERVED = (b"", b".", b"..", b".git", SUBMODULE, LFS)
+_RESERVED = (b"", b".", b"..", b".git", SUBMODULE, LFS, CRYPT)
 _POINTER = re.compile(rb"version \S+/spec/v1\r?\n(ext-.*\n)*oid sha256:\w{64}\r?\nsize \d+\s*")
 _DAMAGED = "an object of the commit is missing or damaged"
 
@@ -94,15 +94,24 @@ def _write_blob(entry: Entry, path: Path, blobs: IO[bytes]) -> None:
         os.symlink(first, path)
     elif entry.size < 1024 and _POINTER.fullmatch(first):
         os.symlink(LFS, path)
+    elif first.startswith(b"\0GITCRYPT\0"):
+        os.symlink(CRYPT, path)
+        for piece in _pieces(blobs, entry.size - len(first)):
+            digest.update(piece)
     else:
         with path.open("xb") as file:
             os.fchmod(file.fileno(), 0o755 if entry.mode & S_IXUSR else 0o644)
-            left = entry.size - file.write(first)
-            while piece := blobs.read(min(left, PIECE_BYTES)):
+            for piece in _pieces(blobs, entry.size - file.write(first)):
                 digest.update(piece)
-                left -= file.write(piece)
+                file.write(piece)
     if blobs.read(1) != b"\n" or digest.hexdigest().encode() != entry.id:
         raise Failed(_DAMAGED)
+
+
+def _pieces(blobs: IO[bytes], left: int) -> Iterator[bytes]:
+    while piece := blobs.read(min(left, PIECE_BYTES)):
+        left -= len(piece)
+        yield piece
 
 
 def _refused(path: bytes, problem: str) -> Invalid:

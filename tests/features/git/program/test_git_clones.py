@@ -15,6 +15,7 @@ from meshswarm.model.git import Commit, Login
 from tests.support.git_server import git_server
 
 NOISE = random.Random(0).randbytes(300_000)
+CRYPT = b"\0GITCRYPT\0"
 POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 12\n"
 
 
@@ -55,7 +56,7 @@ async def test_files_are_the_blobs_despite_attributes_and_settings(
         "big": NOISE,
         "link": Path("../nowhere"),
     }
-    server.commit({"lfs": POINTER, "module": ("160000", "1" * 40)})
+    server.commit({"lfs": POINTER, "module": ("160000", "1" * 40), "key": CRYPT + NOISE})
     await clone.fetch("main")
     hook = clone.folder / "hooks/reference-transaction"
     hook.parent.mkdir()
@@ -67,7 +68,7 @@ async def test_files_are_the_blobs_despite_attributes_and_settings(
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / ".gitconfig"))
     server.commit(files)
-    links = {"lfs": Path("(git-lfs)"), "module": Path("(submodule)")}
+    links = {"lfs": Path("(git-lfs)"), "module": Path("(submodule)"), "key": Path("(git-crypt)")}
     assert files_in(await written(clone)) == files | links
     assert hook.exists()
     assert not (tmp_path / "ran").exists()
