@@ -26,6 +26,9 @@ MAX_TEXT = 2_000
 
 MAX_WARNINGS = 10
 
+LEAVES_DATA = "a service would start without its data"
+"""The first line of the one refusal that a user can overrule, by forcing the stack by its name."""
+
 SHORT_COMMIT = 7
 """How many characters of a commit's id are shown."""
 
@@ -149,6 +152,12 @@ class GitSource:
         return self.spec.name
 
     @property
+    def is_unreadable(self) -> bool:
+        """Return whether the trouble concerns the repository, and not only the `unread` stacks."""
+        is_of_stack = self.unread and self.trouble.startswith(f"stack {self.unread[0]}: ")
+        return bool(self.trouble) and not is_of_stack
+
+    @property
     def client(self) -> str:
         """Return the name that the log and the revisions of stacks show for the source."""
         return CLIENT_PREFIX + self.name
@@ -226,6 +235,8 @@ class GitStack:
     """What the leader does for a pending commit, such as `building shop-web on n1`."""
     is_forced: bool = False
     """Whether the next poll deploys the stack even if its fingerprint is the same."""
+    confirmed: bytes = b""
+    """The fingerprint for which a user has accepted that services start without their data."""
     warnings: tuple[str, ...] = ()
     since_ms: int = 0
     """When the commit got this outcome."""
@@ -249,6 +260,11 @@ class GitStack:
     """The client whose rollback holds until a commit changes the stack."""
     events: tuple[GitEvent, ...] = ()
     version: Version = Version(0)
+
+    @property
+    def needs_consent(self) -> bool:
+        """Return whether the commit was refused because it would leave data behind."""
+        return self.outcome is SyncOutcome.REFUSED and summary_of(self.reason) == LEAVES_DATA
 
 
 @frozen(kw_only=True)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.formats.plain_text import plain_line, plain_text
-from meshswarm.formats.wording import age
+from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View
@@ -75,7 +75,7 @@ def source_state(view: View, source: GitSource) -> str:
     """Return `paused`, `on hold`, `unreadable`, `reading` or `following`."""
     if not is_followed(view, source):
         return "paused" if source.is_paused else "on hold"
-    if source.trouble:
+    if source.is_unreadable:
         return "unreadable"
     return "following" if source.is_read else "reading"
 
@@ -109,7 +109,9 @@ def outcome_remark(stack: GitStack, *, names_commit: bool = True) -> Remark:
     """Return what has become of the stack's last commit, and why."""
     if not stack.commit.id:
         return Remark("no commit has been read yet")
-    subject = f"commit {commit_line(stack.commit)}" if names_commit else "the commit"
+    subject = (
+        f"commit {commit_line(stack.commit)}" if names_commit else f"commit {stack.commit.short}"
+    )
     text = f"{subject} {_OUTCOMES[stack.outcome]}"
     if stack.mending:
         text += f" (again, to undo what {stack.mending} changed by hand)"
@@ -128,7 +130,8 @@ def force_command(stack: GitStack) -> str:
 def correction(source: GitSource, stack: GitStack) -> str:
     """Return the hint for a commit that has not succeeded."""
     if stack.outcome is not SyncOutcome.MISSING:
-        return f"push a correction, or try this commit again:\n       {force_command(stack)}"
+        other = "let the service start empty" if stack.needs_consent else "try this commit again"
+        return f"push a correction, or {other}:\n       {force_command(stack)}"
     only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""
     return (
         f"if the file has moved, run `meshswarm git add {source.spec.url} --name {source.name} "
@@ -143,7 +146,16 @@ def running_line(stack: GitStack) -> str:
         return ""
     # After a plain `stack rollback`, the drift is only the difference between the two commits.
     is_changed = stack.drift and stack.outcome.is_bad
-    return f"commit {commit_line(stack.applied)} is deployed" + (_BY_HAND if is_changed else "")
+    return f"the stack runs commit {commit_line(stack.applied)}" + (_BY_HAND if is_changed else "")
+
+
+def warning_line(stack: GitStack) -> str:
+    """Return the first warning of the stack's last commit, and count the others; empty for none."""
+    if not stack.warnings:
+        return ""
+    more = len(stack.warnings) - 1
+    others = f" (and {more} more: meshswarm why {stack.name})" if more else ""
+    return f"warning: {reason_line(stack.warnings[0])}{others}"
 
 
 def drift_line(part: str, drift: Drift) -> str:
@@ -168,7 +180,10 @@ def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
         return [Remark(text, "meshswarm backup ls")]
     if not source.trouble:
         return []
-    text = f"git source {name} has been unreadable for {age(source.trouble_since_ms, now_ms)}"
+    what = (
+        "unreadable" if source.is_unreadable else f"unable to load {listed(source.unread, most=5)}"
+    )
+    text = f"git source {name} has been {what} for {age(source.trouble_since_ms, now_ms)}"
     return [Remark(text, is_trouble=True, reason=source.trouble)]
 
 
@@ -177,11 +192,11 @@ def stack_remarks(
 ) -> list[Remark]:
     """Return why the stack differs from its last commit; nothing if it is synced."""
     found, again, source = [], force_command(stack), view.git_sources[stack.source]
+    if running := running_line(stack):
+        found.append(Remark(running))
     if stack.outcome is not SyncOutcome.SUCCEEDED:
         hint = correction(source, stack) if stack.outcome.is_bad else ""
         found.append(evolve(outcome_remark(stack, names_commit=names_commit), hint=hint))
-    if running := running_line(stack):
-        found.append(Remark(running))
     is_intended = bool(stack.held_by) or not is_followed(view, source)
     changes = {part: one for part, one in stack.drift.items() if one.by != stack.held_by}
     for part, drift in sorted(changes.items())[:NAMED_DRIFT]:

@@ -27,6 +27,8 @@ from meshswarm.model.image import familiar
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.view import View
 
+UNCHANGED = "nothing was changed in the cluster"
+
 
 async def build_and_push(
     client: Client,
@@ -111,7 +113,7 @@ async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: 
             f"the build of {build.service} failed on {builder.place}: {error.message}",
             where=build.where,
             details=error.details,
-            hint=error.hint or "nothing was changed in the cluster",
+            hint=error.hint or UNCHANGED,
         ) from error
     tell(info(f"built {names} in {seconds(time.monotonic() - began_s)}"))
     return image_id

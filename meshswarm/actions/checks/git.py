@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, note
+from meshswarm.actions.files import OWNER_LABEL
 from meshswarm.errors import Conflict
 from meshswarm.model.git import GitStack, SyncOutcome
 from meshswarm.store import commands
@@ -56,7 +57,7 @@ def _fate(view: View, row: GitStack, command: Command) -> str:
                 f"commit {row.commit.short} is pending, and will replace this rollback; "
                 f"`meshswarm git pause {row.source}` stops that"
             )
-        return "a rollback holds until a commit changes the stack"
+        return "the rollback lasts until a commit changes the stack"
     if _will_be_mended(view, row):
         return (
             f"changes by hand are undone in seconds; `meshswarm git pause {row.source}` stops that"
@@ -77,6 +78,8 @@ def _stack_of(view: View, command: Command) -> str | None:
             return command.spec.stack
         case commands.ScaleService() | commands.RemoveService() | commands.RollBackService():
             return view.services[command.service_id].spec.stack
+        case commands.PutConfig() | commands.PutSecret():
+            return command.labels.get(OWNER_LABEL)
         case RemoveJob():
             return view.jobs[command.job_id].spec.stack
     return None

@@ -21,10 +21,10 @@ def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     """Return the warnings about services that are to get these specs. `view` is the state before
     the change."""
     rows = tuple(specs)
-    return [*(warning for spec in rows for warning in _new(view, spec)), *_shared(rows)]
+    return [*(warning for spec in rows for warning in data_left_behind(view, spec)), *_shared(rows)]
 
 
-def _new(view: View, spec: ServiceSpec) -> Iterator[str]:
+def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
     """Yield a sentence for each new volume or path that takes the place of one with data."""
     present = view.service_named(spec.name)
     if present is None:

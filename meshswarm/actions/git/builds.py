@@ -130,7 +130,10 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
 async def _build(
     client: Client, view: View, loaded: Loaded, wanted: Sequence[Build], node: Node, tell: Tell
 ) -> Loaded:
-    from meshswarm.actions.builds.deploying import build_and_push  # loads Docker's library
+    from meshswarm.actions.builds.deploying import (
+        UNCHANGED,
+        build_and_push,
+    )  # loads Docker's library
 
     lines = deque[str](maxlen=LAST_LINES)
 
@@ -154,6 +157,6 @@ async def _build(
         raise (Unavailable if is_lost else type(error))(
             without_place(error.message),
             where=error.where,
-            hint=error.hint and without_place(error.hint),
+            hint=without_place(error.hint) if error.hint and error.hint != UNCHANGED else None,
             details=error.details or lines,
         ) from error

@@ -8,6 +8,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.checks.volume_warnings import data_left_behind
 from meshswarm.actions.events import Applied, Event, Tell, warn
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
@@ -19,10 +20,10 @@ from meshswarm.actions.standby.snapshots import NoSnapshot
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
-from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
+from meshswarm.errors import Conflict, Invalid, Unavailable, WaitTimedOut
 from meshswarm.features.git.decide.polls import is_behind_another
 from meshswarm.formats.wording import listed
-from meshswarm.model.git import Folder, GitStack
+from meshswarm.model.git import LEAVES_DATA, Folder, GitStack
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -48,6 +49,8 @@ async def deploy_folder(
     warn(tell, loaded.warnings)
     if not row.baseline:
         _check_takeover(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded, row)
+    if row.confirmed != row.fingerprint:
+        _check_data(await client.read(Table.SERVICES, Table.HELD_VOLUMES, Table.NODES), loaded)
     if is_behind_another(view, view.git_sources[row.source], row.name):
         _check_shared(await client.read(Table.SERVICES), loaded.spec)
     if row.mending and row.baseline:
@@ -73,6 +76,13 @@ async def deploy_folder(
         await deploy(client, loaded, choices, wait_s=None, tell=told)
     except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
         raise Unavailable(error.message, details=error.details) from error
+
+
+def _check_data(view: View, loaded: Loaded) -> None:
+    """Raise `Invalid` where `deploy` warns of a new, empty volume. Nobody watches a push."""
+    if found := [one for spec in specs_of(loaded.spec) for one in data_left_behind(view, spec)]:
+        hint = "keep the name of a volume, and the path of a folder relative to the Compose file"
+        raise Invalid(LEAVES_DATA, details=found, hint=hint)
 
 
 def _check_shared(view: View, stack: StackSpec) -> None:

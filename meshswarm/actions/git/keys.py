@@ -37,17 +37,19 @@ async def keys_of(client: Client, source: str) -> Keys:
 async def webhook_urls(client: Client, source: str, tell: Tell) -> list[str]:
     """Return the URL at each manager with an HTTP port, and say what a git server would lack."""
 
-    async def port_of(link: Link) -> HookPort:
+    async def port_of(link: Link) -> HookPort | None:
         try:
             reply = await link.call(Lane.DATA, PORT, None, timeout_s=TRY_S)
         except Unavailable as error:
             tell(warning(f"cannot ask {link.peer.name} for its HTTP port: {error.message}"))
-            return HookPort()
+            return None
         return codec.decode(b"".join(reply.payloads), HookPort, lenient=True)
 
-    ports = await ask_each(client.links, port_of)
-    if not (public := [one for one in ports if one.origin.startswith("https:")]):
+    answers = await ask_each(client.links, port_of)
+    ports = [one for one in answers if one is not None]
+    public = [one for one in ports if one.origin.startswith("https:")]
+    if not public and None not in answers:
         tell(note(_NO_PORT))
-    elif not any(one.has_cert_file for one in public):
+    elif public and not any(one.has_cert_file for one in public):
         tell(note(_OWN_AUTHORITY))
     return list(dict.fromkeys(one.origin + HOOKS + source for one in ports if one.origin))

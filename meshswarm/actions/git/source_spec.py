@@ -35,7 +35,8 @@ def changed_spec(view: View, change: SourceChange) -> SourceSpec:
     """Return the source's spec after the change, with its old login."""
     repository = parsed(change.url).name
     if change.branch is not None:
-        check_branch(change.branch)
+        check_branch(branch := change.branch.removeprefix("refs/heads/"))
+        change = evolve(change, branch=branch)
     name = _name(view, change, repository) if change.name is None else change.name
     old = view.git_sources.get(name)
     spec = old.spec if old else SourceSpec(name=name, url=change.url, folders=())

@@ -13,7 +13,7 @@ from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.features.git.decide.addresses import parsed
 from meshswarm.features.git.decide.logins import is_same_server
 from meshswarm.formats.wording import listed
-from meshswarm.model.git import GitSource, SourceSpec
+from meshswarm.model.git import LEAVES_DATA, GitSource, GitStack, SourceSpec
 from meshswarm.model.git_messages import LoginChange, LoginRequest
 from meshswarm.model.node import NodeRole
 from meshswarm.reports.git import force_command, source_remarks
@@ -126,22 +126,29 @@ async def sync_source(
     """Ask for a poll, wait as `add_source` does, and return the source's name.
 
     The `forced` stacks are deployed again; an empty list means those that are bad or drifted,
-    unless a rollback holds them.
+    unless a rollback holds them or they would lose data.
     """
     view = await read_sources(client)
     source, again = chosen_source(view, name), tuple(forced or ())
     if forced is not None and not again:
-        rows = git.stacks_of(view, source)
-        again = tuple(r.name for r in rows if (r.outcome.is_bad or r.drift) and not r.held_by)
-        for row in (held := [row for row in rows if row.held_by]):
-            why = f"{row.held_by} rolled it back; `{force_command(row)}` deploys it anyway"
-            tell(note(f"stack {row.name} is skipped, because {why}"))
-        if not (again or held):
-            tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))
+        again = tuple(_worth_forcing(git.stacks_of(view, source), tell))
     await client.propose(SyncSource(name=source.name, forced=again))
     if wait_s is not None:
         await synced(client, source.name, forced or (), wait_s, tell)
     return source.name
+
+
+def _worth_forcing(rows: Sequence[GitStack], tell: Tell) -> Iterator[str]:
+    """Yield the bad and drifted stacks, except those that a user must force by their names."""
+    if not (troubled := [row for row in rows if row.outcome.is_bad or row.drift]):
+        tell(note("no stack has failed or drifted; --stack NAME deploys one again anyway"))
+    for row in troubled:
+        if row.held_by or row.needs_consent:
+            why = LEAVES_DATA if row.needs_consent else f"{row.held_by} rolled it back"
+            anyway = f"`{force_command(row)}` deploys it anyway"
+            tell(note(f"stack {row.name} is skipped, because {why}; {anyway}"))
+        else:
+            yield row.name
 
 
 async def pause_source(client: Client, name: str | None, *, is_paused: bool) -> Outcome:

@@ -16,7 +16,7 @@ from meshswarm.errors import (
     Unavailable,
     WaitTimedOut,
 )
-from meshswarm.features.git.program.failures import KEY_REFUSED
+from meshswarm.features.git.program.failures import KEY_REFUSED, PUSH_BRANCH
 from meshswarm.formats.wording import listed, seconds
 from meshswarm.model.git import GitSource, GitStack, SyncOutcome
 from meshswarm.model.stack_revision import RevisionOutcome
@@ -140,7 +140,7 @@ def _trouble_of(source: GitSource) -> MeshswarmError:
     if login and message.endswith(KEY_REFUSED):
         hint = f"add this key to the repository's deploy keys, then `meshswarm git sync {name}`:"
         return Denied(message, details=[stays], hint=f"{hint}\n{login.deploy_key}")
-    if login and login.deploy_key and not source.commit.id:
+    if login and login.deploy_key and not source.commit.id and hint != PUSH_BRANCH:
         details.append(f"the repository must have this deploy key: {login.deploy_key}")
     return Unreadable(message, details=[*details, stays], hint=hint)
 
@@ -149,8 +149,10 @@ def _failure_of(source: GitSource, rows: Sequence[GitStack]) -> MeshswarmError:
     worst, name = rows[0], source.name
     details, hint = _lines_and_hint(worst.reason)
     details += filter(None, [words.running_line(worst)])
-    details += [f"stack {row.name}: {words.outcome_remark(row).summary}" for row in rows[1:]]
     details.append(f"git source {name} stays, and deploys the next commit that changes the stack")
+    for row in rows[1:]:
+        summary = words.outcome_remark(row).summary
+        details.append(f"also in stack {row.name}, {summary}; see `meshswarm why {row.name}`")
     return _ERRORS[worst.outcome](
         f"stack {worst.name}: {words.outcome_remark(worst).text}",
         details=details,

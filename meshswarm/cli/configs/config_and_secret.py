@@ -15,7 +15,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.files import put, row_of, too_large
+from meshswarm.actions.checks.git import check_by_hand
+from meshswarm.actions.files import OWNER_LABEL, put, row_of, too_large
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.answers import FileRow
 from meshswarm.cli.contexts.connection import ask
@@ -46,6 +47,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import RemoveConfig, RemoveSecret, UseNewest
+from meshswarm.store.lookups import git
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[
@@ -195,6 +197,8 @@ def update(
                 raise typer.BadParameter(f"{name} has no label {key!r}", param_hint="--label-rm")
         labels = {key: text for key, text in present.labels.items() if key not in removed} | added
         command = await put(client, kind, name, content, labels, present.version, present)
+        if content is not None and OWNER_LABEL in labels:
+            check_by_hand(await client.read(*git.TABLES), [command], options.on_notice)
         effects = (await client.propose(command)).effects
         done: tuple[tuple[str, str], ...] = ()
         if content is not None:

@@ -23,8 +23,10 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         return name if len(name) <= AUTHOR_WIDTH else f"{name[: AUTHOR_WIDTH - 1]}…"
 
     def state(row: Row) -> object:
-        is_usual = row["source_state"] in ("following", "reading")
-        return row["state"] if is_usual else f"{row['state']}, {row['source_state']}"
+        if row["source_state"] not in ("following", "reading"):
+            return f"{row['state']}, {row['source_state']}"
+        is_unread = row["name"] in view.git_sources[str(row["source"])].unread
+        return f"{row['state']}, unreadable" if is_unread else row["state"]
 
     def message(row: Row) -> str:
         stack = view.git_stacks[str(row["name"])]
@@ -33,7 +35,8 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         remarks = words.source_remarks(view, source, now_ms) if is_first else []
         remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
         more = f"meshswarm git inspect {source.name}"
-        return "\n".join(line for one in remarks for line in one.lines(more))
+        lines = [line for one in remarks for line in one.lines(more)]
+        return "\n".join(filter(None, (*lines, words.warning_line(stack))))
 
     return Listing(
         columns=(

@@ -118,7 +118,8 @@ def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
     _, reason, rest = shown["Last commits"].rows[0].cells[-1]
     assert (reason.lines[1:], rest) == (
         [MARKUP],
-        "commit 1a2b3c4 by Ada (Change) is deployed, with changes by hand",
+        "the stack runs commit 1a2b3c4 by Ada (Change), with changes by hand\n"
+        "push a correction, or try this commit again: meshswarm git sync repo --force --stack shop",
     )
     assert "eve changed replicas" in str(shown["Changes by hand"].rows[0])
     assert "1a2b3c4 by Ada" in shown["Revisions"].rows[0].cells

@@ -50,7 +50,7 @@ async def test_a_source_is_added_synced_and_removed(tmp_path, git):
         world.server.commit({"shop/compose.yml": idle_stack(more="portz: 1")})
         said = (await git(world, "sync", code=3)).err
         assert "portz" in said
-        assert f"- commit {good[:7]} by" in said
+        assert f"- the stack runs commit {good[:7]} by" in said
         assert "stack shop stays" in (await git(world, "rm", "repo")).err
         assert (list(world.view.stacks), list(world.view.git_sources)) == (["shop"], [])
 

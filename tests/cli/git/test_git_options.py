@@ -96,7 +96,7 @@ def test_rights_change_only_by_their_options(git, lines, role, stacks):
 def test_a_source_is_found_by_its_url_and_keeps_its_other_settings(git):
     first = git.add("--name prod --branch live --poll 1m --mend --build-on n1")
     assert (first.branch, first.poll_s, first.mends, first.build_on) == ("live", 60, True, "n1")
-    assert git.add("") == first
+    assert git.add("") == git.add("--branch refs/heads/live") == first
     assert git.add("--no-mend --build-on ''") == evolve(first, mends=False, build_on="")
     git.add("--name test --branch next --path test=.")
     assert "prod and test follow" in git(f"add {URL}", 6)
@@ -195,7 +195,7 @@ def test_ls_shows_and_force_repeats_the_stacks_that_are_not_synced(git, monkeypa
     shown = git("ls")
     assert shown.split()[:6] == ["STACK", "SOURCE", "COMMIT", "AUTHOR", "STATE", "AGE"]
     assert all(len(line) <= 80 and line.isprintable() for line in shown.splitlines())
-    for text in ("web crashed", "bbbbbbb is deployed", "bob removed", "git resume myapps"):
+    for text in ("web crashed", "runs commit bbbbbbb", "bob removed", "git resume myapps"):
         assert text in " ".join(shown.split())
 
 
@@ -225,7 +225,7 @@ def test_ls_quotes_the_ends_of_a_reason_in_lines(git, monkeypatch, width):
     assert [one[0] for one in lines if one[0] != " "] == ["S", "a", "b"]
     assert {one.split()[0] for one in lines if "forged" in one} == {"|"}
     assert {"| no build", "|   x = y", "|       ^"} < {one.strip() for one in lines}
-    assert shown.count(COMMIT.short) == 2
+    assert f"commit {COMMIT.short} was refused" in shown
     for text in ("git inspect myapps", "--path b=NEW", "git rm myapps --stack b"):
         assert text in " ".join(shown.split())
 

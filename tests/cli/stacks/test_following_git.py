@@ -67,9 +67,8 @@ def test_why_names_the_bad_commit_the_running_one_and_drift(run, words):
     said = run(world, words)
     assert said.startswith("1 of 4 tasks of shop_web")
     assert said.count("commit bad by Ada (Change) was rolled back\n  | ") == 1
-    assert (
-        "commit a by Ada (Change) is deployed, with changes by hand\neve changed replicas " in said
-    )
+    assert "runs commit a by Ada (Change), with changes by hand\ncommit bad " in said
+    assert "\neve changed replicas " in said
     assert "\n  | no answer\n" in said
 
 
@@ -188,7 +187,7 @@ def test_a_change_by_hand_gets_one_note(run, words):
 def test_a_rollback_holds_and_a_restart_is_no_change(run):
     world = GitWorld("a", "b", mends=True)
     for words in ("stack rollback shop --detach", "service rollback web --detach"):
-        assert run(world, words).count(f"{FOLLOWS}a rollback holds") == 1
+        assert run(world, words).count(f"{FOLLOWS}the rollback lasts") == 1
     assert FOLLOWS not in run(world, "service restart web --detach")
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 
 import pytest
@@ -18,6 +19,7 @@ from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.git import sources
 from meshswarm.store.lookups.stack_revisions import latest_revision
 from meshswarm.store.topics.git import PauseSource, RemoveSource
+from meshswarm.store.topics.volumes import HoldVolumes
 from tests.support.following import following, idle_stack
 from tests.support.managers import until
 from tests.support.one_host import stack_of
@@ -99,6 +101,57 @@ async def test_a_refused_commit_changes_nothing_until_the_source_gets_the_right(
         await git.add("shop", access=Access())
         await git.push({SHOP: None})
         assert (image(git), git.row().outcome) == ("app:2", SyncOutcome.MISSING)
+
+
+async def test_warnings_and_changes_of_files_by_hand_are_seen(tmp_path, capsys):
+    def stack(version):
+        web = idle_stack(version, "configs: [page], secrets: [key], volumes: ['./data:/data']")
+        files = "configs: {page: {content: x}}\nsecrets: {key: {file: key}}"
+        return {SHOP: web + files, "shop/key": "x"}
+
+    async def output(*words):
+        assert await git.cluster.command(*words) == 0
+        return " ".join("".join(capsys.readouterr()).split())
+
+    async with following(tmp_path) as git:
+        git.server.commit(stack(1))
+        await git.add("shop")
+        await git.push(stack(2))
+        await until(lambda: git.row().warnings)
+        assert "so the service gets an empty volume" in await output("git", "ls")
+        events = await output("events", "--since", "1h")
+        assert (events.count("put config"), events.count("put secret")) == (1, 1)
+        said = await output("config", "update", "shop_page", "--literal", "y", "-d")
+        assert "stack shop follows git source repo" in said
+
+
+async def test_a_commit_leaves_data_behind_only_if_a_user_names_its_stack(tmp_path):
+    def stack(folder, version=1):
+        return {SHOP: idle_stack(version, f"volumes: ['./{folder}:/data']")}
+
+    def volume():
+        return git.view.service_named("shop_web").spec.task.mounts[0].source
+
+    async def force(*options):
+        assert await git.cluster.command("git", "sync", "-d", "--force", *options) == 0
+        await git.settled()
+
+    async with following(tmp_path) as git:
+        git.server.commit(stack("data"))
+        await git.add("shop")
+        used = volume()
+        held = HoldVolumes(service="shop_web", slot="1", node_id="n", names=(used,), placed_at=1)
+        await git.manager.propose(held)
+        await git.push(stack("moved"))
+        assert f"without the data in {used}" in git.row().reason
+        await force()
+        await git.add("shop", poll_s=60)
+        assert (git.row().needs_consent, volume()) == (True, used)
+        git.server.commit(stack("other"))
+        await force("--stack", "shop")  # the user has not seen this commit
+        assert (git.row().needs_consent, volume()) == (True, used)
+        await force("--stack", "shop")
+        assert (git.row().outcome, volume()[:10]) == (SyncOutcome.SUCCEEDED, "shop_other")
 
 
 async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch):
@@ -184,7 +237,9 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
         await until(lambda: "blog_web keeps the earlier content" in str(git.row().warnings))
 
 
-async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(tmp_path, monkeypatch):
+async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
     async with following(tmp_path) as git:
         recipient = recipient_of(await git.manager.manager_node.encryption.derived(AGE))
@@ -192,7 +247,11 @@ async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(tmp_p
         git.server.commit({SHOP: file, "shop/key": encrypted(b"x", recipient), BLOG: idle_stack()})
         await git.add("shop", "blog")
         await until(lambda: "blog" in git.view.stacks)
-        assert "sops" in git.source.trouble
+        assert await git.cluster.command("git", "ls", "--filter", "source=repo") == 0
+        shown = capsys.readouterr().out
+        assert re.findall(r"(?m)^(\w+) .*, unreadable", shown) == ["shop"]
+        assert "unable to load shop" in shown
+        assert "`sops` is not installed" in shown
         monkeypatch.setenv("PATH", str(sops.PROGRAM.parent), prepend=os.pathsep)
         await git.settled()
         assert (git.source.trouble, image(git)) == ("", "app:1")

@@ -69,7 +69,10 @@ def commit_row(reading: Reading, stack: GitStack) -> Row:
     if any(one.is_trouble for one in words.stack_remarks(reading.view, stack, 0)):
         tone = Tone.WARN
     held = words.hold_line(stack.held_by) if stack.held_by else ""
-    rest = "\n".join(filter(None, (words.running_line(stack), held)))
+    source = reading.view.git_sources[stack.source]
+    hint = " ".join(words.correction(source, stack).split()) if stack.outcome.is_bad else ""
+    lines = (words.running_line(stack), held, hint, words.warning_line(stack))
+    rest = "\n".join(filter(None, lines))
     said: tuple[Part, ...] = (f"{words.outcome_remark(stack).text}\n", *_quoted(stack.reason), rest)
     state = words.stack_state(stack)
     return Row((stack_link(stack.name), stack.source, state, ago(stack.since_ms), said), tone)

@@ -1,6 +1,7 @@
 """Check the address of a repository and the name of a branch, before a program gets them."""
 
 import re
+from urllib.parse import unquote
 
 from attrs import frozen
 
@@ -36,7 +37,7 @@ def parsed(url: str) -> Address:
     if _WITH_LOGIN.match(url):
         raise Invalid(
             "the URL of the repository must not contain a login",
-            hint="remove the part before the @, and give a token with --token-file",
+            hint="remove the part before the @, and give the login with --token-file and --user",
         )
     if found := _URL.fullmatch(url) or _LIKE_SCP.fullmatch(url):
         parts = found.groupdict()
@@ -45,7 +46,7 @@ def parsed(url: str) -> Address:
         name = parts["path"].rstrip("/").removesuffix(".git").rstrip("/").rpartition("/")[2]
         if name.strip(".") and 0 < port < 1 << 16:
             host = parts["host"].strip("[]").lower()
-            return Address(scheme=scheme, host=host, port=port, name=name)
+            return Address(scheme=scheme, host=host, port=port, name=unquote(name))
     raise Invalid(
         "the URL does not name a repository on a git server",
         hint="write https://HOST/PATH, USER@HOST:PATH, ssh://USER@HOST:PORT/PATH or git://HOST/PATH",

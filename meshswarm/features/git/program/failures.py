@@ -11,6 +11,7 @@ QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
 DISK_FULL = "No space left"
 KEY_REFUSED = "refuses the cluster's deploy key"
+PUSH_BRANCH = "push the branch, or name another with --branch; tags and commits cannot be followed"
 REDIRECTED = re.compile(r"returned error: 30\d")
 
 _NOISE = re.compile(
@@ -46,7 +47,7 @@ def quote(said: str) -> str:
 def no_branch(url: str, branch: str) -> NotFound:
     """Return the error for a missing branch. An empty name stands for the default branch."""
     problem = f"has no branch {branch}" if branch else "is empty or has no default branch"
-    return NotFound(f"{url} {problem}", hint="push the branch, or name another one with --branch")
+    return NotFound(f"{url} {problem}", hint=PUSH_BRANCH)
 
 
 def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
@@ -62,7 +63,7 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
     if "Permission denied (" in said or "is not authorized to read" in said:
         return Denied(
             f"{url} {KEY_REFUSED}",
-            hint="add the key to the repository's deploy keys, with the right to read",
+            hint="add it to the repository's deploy keys; `meshswarm git keys SOURCE` prints it",
         )
     if re.search(_REFUSED, said):
         return Denied(

@@ -16,7 +16,7 @@ from meshswarm.store.lookups.stack_revisions import content_digest
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
-_WORDS = {"image_digest": "image", "resolved_image": "image", "files": "configs or secrets"}
+_WORDS = {"image_digest": "image", "resolved_image": "image"}
 
 
 def parts_of(view: View, stack: str) -> dict[str, object]:

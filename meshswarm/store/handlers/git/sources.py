@@ -139,10 +139,15 @@ def sync_source(transaction: Transaction, command: SyncSource) -> Effects:
     if unknown := sorted(set(command.forced) - rows.keys()):
         raise NotFound(f"git source {name} has no stack {unknown[0]!r}", hint="meshswarm git ls")
     if command.forced:
-        _read_again(transaction, source, (rows[stack] for stack in command.forced))
+        _read_again(transaction, source, (_confirmed(rows[stack]) for stack in command.forced))
     else:
         transaction.put_row(Table.GIT_SOURCES, name, evolve(source, asked=source.asked + 1))
     return ((name, "asked"),)
+
+
+def _confirmed(row: GitStack) -> GitStack:
+    """Return the row with the consent of a user who forces it. A newer commit must ask again."""
+    return evolve(row, confirmed=row.fingerprint) if row.needs_consent else row
 
 
 def _read_again(transaction: Transaction, source: GitSource, forced: Iterable[GitStack]) -> None:
@@ -202,6 +207,7 @@ def _begin(transaction: Transaction, row: GitStack, reading: Reading) -> None:
         reading = evolve(reading, outcome=SyncOutcome.SUPERSEDED, reason=why)
     row = evolve(taken_back(transaction, row), is_forced=False, step="")
     row = evolve(row, attempt=transaction.view.index, since_ms=transaction.view.clock_ms)
+    row = evolve(row, confirmed=row.confirmed if row.confirmed == reading.fingerprint else b"")
     row = evolve(row, fingerprint=reading.fingerprint, revision=0, warnings=())
     _put(transaction, evolve(row, outcome=reading.outcome, reason=reading.reason[:MAX_TEXT]))
 

@@ -11,6 +11,7 @@ from meshswarm.features.git.decide.addresses import check_branch, parsed
     ("url", "parts"),
     [
         ("https://Example.com/a%20b/shop.git/", ("https", "example.com", 443, "shop")),
+        ("https://host/org/_git/My%20Shop", ("https", "host", 443, "My Shop")),
         ("http://[::1]:3000/shop", ("http", "::1", 3000, "shop")),
         ("git://host/~ada/shop/.git", ("git", "host", 9418, "shop")),
         ("ssh://git@host:2222/a/shop.git", ("ssh", "host", 2222, "shop")),
