@@ -137,7 +137,9 @@ def _flat(metadata: str, recipient: str, *, quote: str) -> list[str]:
     own = re.search(rf"(?m)^(age__list_\d{{1,9}}__map_)recipient *= *{recipient}$", metadata)
     if own is None:
         raise NotForRecipient
-    armor = re.findall(rf"(?m)^{own[1]}enc *= *{quote}({_ARMOR})", metadata)[0]
+    armor = re.findall(rf"(?m)^{own[1]}enc *= *(?:{quote})?({_ARMOR})", metadata)[0]
+    if quote:  # most versions of `sops` escape the line ends, but 3.13.0 and 3.13.1 can't read that
+        armor = armor.replace("\\n", "\n")
     return [
         f"age__list_0__map_enc={quote}{armor}{quote}",
         f"age__list_0__map_recipient={recipient}",

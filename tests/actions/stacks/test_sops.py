@@ -87,6 +87,13 @@ def test_the_cluster_keeps_the_settings_of_a_partly_encrypted_file(format):
     assert contents(loaded(BY_FILE, {"pw": data})) == [PLAIN[format]]
 
 
+def test_the_cluster_opens_an_ini_file_with_escaped_line_ends():
+    """Only sops 3.13.0 and 3.13.1 write the key in several lines between triple quotes."""
+    parts = encrypted(PLAIN["ini"], f"{THEIRS},{OURS}", "ini").split(b'"""')
+    parts[1::2] = [one.replace(b"\n", b"\\n") for one in parts[1::2]]
+    assert contents(loaded(BY_FILE, {"pw": b"".join(parts)})) == [PLAIN["ini"]]
+
+
 @each_format
 def test_the_cluster_uses_no_key_of_the_host_and_says_how_to_add_its_own(format):
     said = refusal(BY_FILE, {"pw": encrypted(PLAIN[format], OURS, format)}, OTHER_KEY)
