@@ -66,8 +66,11 @@ def only_for(recipient: str, data: bytes, format: str) -> bytes:
     :raises Damaged: if the file cannot be read, or `sops` might find further metadata in it.
     """
     rewrite = {"yaml": _yaml, "dotenv": _dotenv, "ini": _ini}.get(format, _json)
+    # Unless all line ends were converted, a CR in a dotenv file is part of a checksummed value.
+    if format != "dotenv" or data.count(b"\n") == data.count(b"\r\n"):
+        data = data.replace(b"\r\n", b"\n")
     try:
-        return rewrite(data.decode().replace("\r\n", "\n") + "\n", recipient).encode()
+        return rewrite(data.decode() + "\n", recipient).encode()
     except (ValueError, LookupError, TypeError, AttributeError, yaml.YAMLError) as error:
         raise Damaged from error
 

@@ -94,6 +94,11 @@ def test_the_cluster_opens_an_ini_file_with_escaped_line_ends():
     assert contents(loaded(BY_FILE, {"pw": b"".join(parts)})) == [PLAIN["ini"]]
 
 
+def test_a_partly_encrypted_file_from_windows_keeps_the_line_ends_of_its_values():
+    data = dotenv(b"TAG=7\r\nPW=hunter2\r\n", "--encrypted-regex=PW")
+    assert contents(loaded(BY_VARIABLE, {".env": data})) == [b"hunter2"]
+
+
 @each_format
 def test_the_cluster_uses_no_key_of_the_host_and_says_how_to_add_its_own(format):
     said = refusal(BY_FILE, {"pw": encrypted(PLAIN[format], OURS, format)}, OTHER_KEY)
