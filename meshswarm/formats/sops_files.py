@@ -88,7 +88,7 @@ def _yaml(text: str, recipient: str) -> str:
     block = _YAML_METADATA.findall(text)[0]
     _check_yaml(block)
     metadata = _nested(yaml.load(block, _LOADER)["sops"], recipient)
-    body = _YAML_METADATA.sub("", text).removeprefix("---\n")
+    body = _YAML_METADATA.sub("", text.removeprefix("\ufeff").removeprefix("---\n"))
     whole = f"sops: {json.dumps(metadata)}\n{body}"
     _check_yaml(whole)
     return whole

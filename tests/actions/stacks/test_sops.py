@@ -99,6 +99,15 @@ def test_a_partly_encrypted_file_from_windows_keeps_the_line_ends_of_its_values(
     assert contents(loaded(BY_VARIABLE, {".env": data})) == [b"hunter2"]
 
 
+@pytest.mark.parametrize(
+    ("mark", "plain"), [(b"\xef\xbb\xbf", b"a: hunter2\n"), (b"", b"{}\n---\na: hunter2\n")]
+)
+@each_user
+def test_the_start_of_a_yaml_file_may_be_a_bom_or_an_empty_document(mark, plain, identity):
+    data = mark + encrypted(plain, OURS, "yaml")
+    assert contents(loaded(BY_FILE, {"pw": data}, identity)) == [plain]
+
+
 @each_format
 def test_the_cluster_uses_no_key_of_the_host_and_says_how_to_add_its_own(format):
     said = refusal(BY_FILE, {"pw": encrypted(PLAIN[format], OURS, format)}, OTHER_KEY)
