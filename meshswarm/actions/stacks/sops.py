@@ -76,7 +76,7 @@ class _Sops:
         else:
             data = _for_cluster(file, data, format, self._identity)
             variables = {"SOPS_AGE_KEY": self._identity}
-            done = self._run(file, [f"--config={os.devnull}", *options], data, variables)
+            done = self._run(file, options, data, variables)
         if done.returncode == _NO_KEY and self._identity is None:
             raise Invalid(
                 f"none of your keys opens the SOPS file {file}",
@@ -100,7 +100,8 @@ class _Sops:
         start_s = time.monotonic()
         try:
             done = subprocess.run(
-                [program, *options, "/dev/stdin"],
+                # Before 3.9, `sops` fails if no rule of `.sops.yaml` matches the input's name.
+                [program, f"--config={os.devnull}", *options, "/dev/stdin"],
                 input=data,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,  # its errors can quote plain values and their hash

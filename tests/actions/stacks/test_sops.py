@@ -108,6 +108,12 @@ def test_the_start_of_a_yaml_file_may_be_a_bom_or_an_empty_document(mark, plain,
     assert contents(loaded(BY_FILE, {"pw": data}, identity)) == [plain]
 
 
+def test_the_settings_of_sops_do_not_change_a_secret():
+    settings = b"stores: {yaml: {indent: 2}}\ncreation_rules: [{path_regex: pw$}]"
+    files = {"pw": encrypted(PLAIN["yaml"], OURS, "yaml"), ".sops.yaml": settings}
+    assert contents(loaded(BY_FILE, files, None)) == [PLAIN["yaml"]]
+
+
 @each_format
 def test_the_cluster_uses_no_key_of_the_host_and_says_how_to_add_its_own(format):
     said = refusal(BY_FILE, {"pw": encrypted(PLAIN[format], OURS, format)}, OTHER_KEY)
