@@ -129,6 +129,11 @@ def _for_cluster(file: str, data: bytes, format: str, identity: str) -> bytes:
     except sops_files.Damaged as error:
         raise _damaged(file) from error
     except sops_files.NotForRecipient as error:
+        if b"key_groups" in data:  # `sops` writes a single group without this name
+            raise Invalid(
+                f"the SOPS file {file} has several key groups, and the cluster has only one key",
+                hint=f"encrypt it again with a single group that includes {recipient}",
+            ) from error
         types = f"--input-type {format} --output-type {format}"
         raise Invalid(
             f"the SOPS file {file} is not encrypted for the cluster's key {recipient}",

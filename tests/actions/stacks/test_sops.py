@@ -114,6 +114,13 @@ def test_the_settings_of_sops_do_not_change_a_secret():
     assert contents(loaded(BY_FILE, files, None)) == [PLAIN["yaml"]]
 
 
+def test_several_key_groups_are_named_as_the_reason():
+    groups = [{"age": [OURS]}, {"age": [THEIRS]}]
+    Path(".sops.yaml").write_text(json.dumps({"creation_rules": [{"key_groups": groups}]}))
+    data = subprocess.check_output(["sops", "--encrypt", "/dev/stdin"], input=b"hunter2")
+    assert "pw has several key groups" in refusal(BY_FILE, {"pw": data})
+
+
 @each_format
 def test_the_cluster_uses_no_key_of_the_host_and_says_how_to_add_its_own(format):
     said = refusal(BY_FILE, {"pw": encrypted(PLAIN[format], OURS, format)}, OTHER_KEY)
