@@ -29,6 +29,7 @@ _ABSENT = (
 _HINTS = {
     REDIRECTED.pattern: "a token follows no redirect, so give the new URL to `meshswarm git add`",
     "certificate": "if the server has an authority of its own, give its certificate with --ca-file",
+    "dumb http": "the server sends only static files; use SSH, or serve it with git-http-backend",
     DISK_FULL: "check the leader's disk",
 }
 

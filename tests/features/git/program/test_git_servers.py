@@ -179,6 +179,13 @@ async def test_a_token_works_where_the_server_insists_on_the_suffix(server, tmp_
     assert (await clone.fetch("main")).id == commit_id
 
 
+async def test_a_server_of_static_files_is_named_as_the_reason(server):
+    refs = f"{server.commit({'a': '1'})}\trefs/heads/main\n".encode()
+    server.answer = lambda path: (200, {}, refs) if "/info/refs" in path else (404, {}, b"")
+    with pytest.raises(Unavailable, match="git-http-backend"):
+        await (await clone_over("http", server)).fetch("main")
+
+
 async def test_the_words_of_a_server_stay_short_text_without_the_token(server):
     body = f"\x1b[31mbad {TOKEN}\x07\u202e {'x' * 1000}\nmore".encode()
     server.answer = lambda _: (500, {"Content-Type": "text/plain"}, body)
