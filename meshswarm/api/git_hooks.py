@@ -37,7 +37,7 @@ KEPT_BYTES = 128 << 10
 INTERVAL_S = 1.0
 """The least time between two log entries that one manager proposes for one source."""
 
-_SIGNATURES = ("x-hub-signature-256", "x-forgejo-signature", "x-gitea-signature")
+_SIGNATURES = ("x-hub-signature-256", "x-hub-signature", "x-forgejo-signature", "x-gitea-signature")
 _EVENTS = ("x-github-event", "x-forgejo-event", "x-gitea-event", "x-gitlab-event")
 _PUSHES = ("push", "Push Hook", "System Hook")
 

@@ -83,6 +83,7 @@ async def test_each_kind_of_server_causes_a_poll_at_any_manager(tmp_path):
             (form, {"X-Gitea-Signature": signed, "X-Gitea-Event": "push"}),
             (body, {"X-Forgejo-Signature": signed}),
             (body, {"X-Gitlab-Token": sender.secret, "X-Gitlab-Event": "Push Hook"}),
+            ('{"push": {}}', {"X-Hub-Signature": "sha256=" + sender.signed('{"push": {}}')}),
             (push(message="x" * git_hooks.KEPT_BYTES), None),
             ("[" * 100_000, None),
             (push("known"), None),  # it may take back the commit that is being read
