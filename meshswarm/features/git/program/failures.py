@@ -70,7 +70,8 @@ def failure(said: str, url: str, hidden: Sequence[str] = ()) -> MeshswarmError:
         return Denied(
             f"{url} refuses access without a valid token",
             details=[quote(shown)] if "error: 403" in said else (),
-            hint="check the URL, and give a token that may read the repository with --token-file",
+            hint="check the URL, and give a token that may read the repository with --token-file; "
+            "Bitbucket's tokens and GitLab's deploy tokens also need --user",
         )
     if found := re.search(r"(?m)^fatal: couldn't find remote ref refs/heads/(\S+)", said):
         return no_branch(url, printable(found[1]))
