@@ -145,6 +145,6 @@ def _for_cluster(file: str, data: bytes, format: str, identity: str) -> bytes:
 def _damaged(file: str) -> Invalid:
     return Invalid(
         f"the SOPS file {file} is damaged, or was changed without `sops`",
-        hint="restore it, or encrypt it again; a secret with `x-meshswarm: {decrypt: false}` is "
-        "sent as it is",
+        hint="restore it, and make changes with `sops edit`; a secret's file with "
+        "`x-meshswarm: {decrypt: false}` is sent as it is",
     )
