@@ -44,7 +44,9 @@ class Children:
                 async with asyncio.timeout(QUIET_WAIT_S):
                     await held.enter_async_context(self._deploys)
             except TimeoutError:
-                await explain(f"it waits for the builds and pulls of {MAX_DEPLOYS} other stacks")
+                await explain(
+                    f"it waits its turn: the leader prepares {MAX_DEPLOYS} stacks at a time"
+                )
                 await held.enter_async_context(self._deploys)
                 await explain("")
             yield
