@@ -12,6 +12,7 @@ from meshswarm.api.dashboard.lists import page as tables
 from meshswarm.api.dashboard.lists.choice import list_page
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.models.overview import answer
+from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import Backup, Part, PartKind
@@ -110,6 +111,13 @@ def test_callers_read_only_what_their_role_and_stacks_allow():
     foreign = sections(view, "stack", OTHER_STACK, name="shop", revision=1)
     assert ["Services", "Revisions"] == list(foreign)
     assert [] == foreign["Revisions"].rows
+
+
+def test_the_dialogs_of_a_service_say_what_git_does_to_a_change():
+    scene = Scene(surveyed(GitWorld("a", mends=True).view, 0), LED)
+    asked = {one.label: one.asks for one in service_page(scene, "shop_web").buttons}
+    for label in ("Scale", "Remove"):
+        assert "follows git source repo: changes by hand are undone in seconds" in asked[label]
 
 
 def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.actions.checks.volume_warnings import written_together
 from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
@@ -55,6 +56,7 @@ from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import node_name
+from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.volume_sets import sets_by_volume, sets_of
 from meshswarm.store.view import View
 
@@ -261,7 +263,16 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)
-    return list(distinct.values())
+    return [_with_git_note(view, service, one) for one in distinct.values()]
+
+
+def _with_git_note(view: View, service: Service, button: Button) -> Button:
+    """Add to the button's question what becomes of its change in a stack that follows git."""
+    if button.verb not in ("service-scale", "service-rm") or not button.asks:
+        return button
+    notes = notes_by_hand(view, [RemoveService(service_id=service.id)])
+    said = (f"The {one.replace('`', '')}." for one in notes)
+    return evolve(button, question=" ".join((button.asks, *said)))
 
 
 def _scale(spec: ServiceSpec) -> Button:
