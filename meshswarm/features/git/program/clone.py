@@ -8,17 +8,16 @@ import os
 import re
 import shutil
 from base64 import b64encode
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from meshswarm.errors import Invalid
+from meshswarm.errors import Invalid, Unavailable
 from meshswarm.features.git.decide.addresses import check_branch, parsed
 from meshswarm.features.git.program import bounded, tree
 from meshswarm.features.git.program.bounded import Failed, explained, in_thread, require, run
 from meshswarm.features.git.program.failures import (
-    DISK_FULL,
     REDIRECTED,
     SMALLER,
     failure,
@@ -37,6 +36,7 @@ MAX_PACKS, MAX_GROWTH_BYTES = 50, 128 << 20
 DEFAULT_USER = "x-access-token"
 """GitHub's apps need this name. Access tokens of GitHub, GitLab and Gitea work with any name."""
 
+_DISK_FULL = re.compile(r"(?m)^(?!remote:).*No space left")
 _FETCHED = "refs/heads/fetched"
 _ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _VARIABLES = {"GIT_CONFIG_NOSYSTEM": "1", "GIT_TERMINAL_PROMPT": "0", "GIT_SSH_VARIANT": "ssh"}
@@ -86,7 +86,7 @@ class Clone:
     async def fetch(self, branch: str) -> Commit:
         """Download the branch's newest commit without its history, and return the commit."""
         check_branch(branch := branch or (await self.head(""))[0])
-        async with self._in_use:
+        async with self._in_use, self._leaving_space():
             with self._explained():
                 if await in_thread(self._is_worth_keeping):
                     with suppress(Failed):  # unless the clone is the cause, it fails again below
@@ -102,7 +102,7 @@ class Clone:
         """
         if not _ID.fullmatch(commit_id):
             raise Invalid(f"{printable(commit_id)} is not the full id of a commit")
-        async with self._in_use:
+        async with self._in_use, self._leaving_space():
             with self._explained():
                 try:
                     await self._write(commit_id, into)
@@ -146,12 +146,10 @@ class Clone:
         options = ("--depth=1", "--no-tags", "--no-recurse-submodules", "--progress")
         try:
             await self._ask(_git(self.folder, "fetch", *options), f"+{wanted}:{_FETCHED}", FETCH_S)
-        except Failed as error:
+        except Failed:
             limit = bounded.MAX_DOWNLOAD_BYTES
-            is_too_large = limit in await in_thread(self._pack_sizes)
-            if is_too_large or DISK_FULL in str(error):  # the journal needs the space
+            if limit in await in_thread(self._pack_sizes):
                 await in_thread(partial(_remove, self.folder))
-            if is_too_large:
                 message = f"the download from {self.url} exceeds the limit of {limit >> 20} MiB"
                 raise Invalid(message, hint=SMALLER) from None
             raise
@@ -199,6 +197,19 @@ class Clone:
             )
             options = ["-c", f"include.path={files.enter_context(in_memory(text.encode()))}"]
         return options, variables
+
+    @asynccontextmanager
+    async def _leaving_space(self) -> AsyncIterator[None]:
+        """Remove the clone if the leader's disk is full, since the journal needs the space."""
+        try:
+            yield
+        except Unavailable as error:
+            if not _DISK_FULL.search(str(error.__context__)):
+                raise
+            await in_thread(partial(_remove, self.folder))
+            message = f"the leader's disk is too full for the commit of {self.url}"
+            hint = "`meshswarm node ls` names the leader, and `meshswarm prune` frees space"
+            raise Unavailable(message, where=str(self.folder.parent), hint=hint) from None
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

@@ -9,7 +9,6 @@ from meshswarm.formats.plain_text import plain_line
 
 QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"
-DISK_FULL = "No space left"
 KEY_REFUSED = "refuses the cluster's deploy key"
 PUSH_BRANCH = "push the branch, or name another with --branch; tags and commits cannot be followed"
 REDIRECTED = re.compile(r"returned error: 30\d")
@@ -30,7 +29,6 @@ _HINTS = {
     REDIRECTED.pattern: "a token follows no redirect, so give the new URL to `meshswarm git add`",
     "certificate": "if the server has an authority of its own, give its certificate with --ca-file",
     "dumb http": "the server sends only static files; use SSH, or serve it with git-http-backend",
-    DISK_FULL: "check the leader's disk",
 }
 
 

@@ -1,5 +1,6 @@
 """The clone as a cache, and the files that it writes for good, odd and huge commits."""
 
+import errno
 import os
 import random
 import shutil
@@ -171,6 +172,22 @@ async def test_a_failure_in_the_middle_leaves_no_folder(server, clone, tmp_path)
     with pytest.raises(Invalid, match="a link without a valid target"):
         await written(clone)
     assert not (tmp_path / "out").exists()
+
+
+@pytest.mark.parametrize("step", ["fetch", "write"])
+async def test_a_full_disk_is_named_and_the_clone_gives_way(server, clone, monkeypatch, step):
+    async def run(words, *more, **options):
+        if step in words:
+            raise bounded.Failed("fatal: write error: No space left on device")
+        if "cat-file" in words:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return await bounded.run(words, *more, **options)
+
+    monkeypatch.setattr(clones, "run", run)
+    server.commit({"a": "1"})
+    with pytest.raises(Unavailable, match="the leader's disk is too full") as raised:
+        await written(clone)
+    assert (raised.value.where, clone.folder.exists()) == (str(clone.folder.parent), False)
 
 
 async def test_a_small_tree_that_expands_hugely_is_refused(server, clone):
