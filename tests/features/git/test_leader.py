@@ -237,6 +237,29 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
         await until(lambda: "blog_web keeps the earlier content" in str(git.row().warnings))
 
 
+async def test_a_stack_that_waits_long_keeps_its_place_in_the_queue(monkeypatch):
+    monkeypatch.setattr(children, "MAX_DEPLOYS", 1)
+    queue, explained, served = Children(None, None), [], []
+    second_waits = asyncio.Event()
+
+    async def deploy(name, patience_s):
+        async def explain(_):
+            explained.append(name)
+            await second_waits.wait()
+
+        monkeypatch.setattr(children, "QUIET_WAIT_S", patience_s)
+        async with queue.turn(explain):
+            served.append(name)
+
+    async with asyncio.TaskGroup() as group, queue.turn(lambda _: asyncio.sleep(0)):
+        group.create_task(deploy("first", 0))
+        await until(lambda: explained)
+        group.create_task(deploy("second", 600))
+        await until(lambda: children.QUIET_WAIT_S)
+        second_waits.set()
+    assert (served, explained) == (["first", "second"], ["first", "first"])
+
+
 async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(
     tmp_path, monkeypatch, capsys
 ):

@@ -39,16 +39,24 @@ class Children:
     @asynccontextmanager
     async def turn(self, explain: Callable[[str], Awaitable[object]]) -> AsyncIterator[None]:
         """Wait until a further deploy may run. `explain` gets the reason of a long wait."""
-        async with AsyncExitStack() as held:
+        has_turn = asyncio.Event()
+
+        async def explain_a_long_wait() -> None:
             try:
                 async with asyncio.timeout(QUIET_WAIT_S):
-                    await held.enter_async_context(self._deploys)
+                    await has_turn.wait()
             except TimeoutError:
                 await explain(
                     f"it waits its turn: the leader prepares {MAX_DEPLOYS} stacks at a time"
                 )
-                await held.enter_async_context(self._deploys)
+                await has_turn.wait()
                 await explain("")
+
+        async with AsyncExitStack() as held:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(explain_a_long_wait(), name="git queue")
+                await held.enter_async_context(self._deploys)
+                has_turn.set()
             yield
 
     async def read(self, source: GitSource, root: Path) -> dict[str, Reading]:
