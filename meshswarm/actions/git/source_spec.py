@@ -116,6 +116,7 @@ def _folders(
     known = {one.path for one in old.spec.folders}
     given = [_folder(text, repository) for text in paths]
     given = [one for one in given if one.is_named or one.path not in known]
+    _check_moved(view, old, given)
     kept = []
     for folder in old.spec.folders:
         is_missing = view.git_stacks[folder.stack].outcome is SyncOutcome.MISSING
@@ -135,6 +136,21 @@ def _folders(
             is_final = folder.is_named or old.commit.id
             kept.append(folder if is_final else _folder(folder.path, repository))
     return tuple(dict.fromkeys([*kept, *given]))
+
+
+def _check_moved(view: View, old: GitSource, given: Sequence[Folder]) -> None:
+    """Refuse a folder that may be a vanished one under a new name. It would get empty volumes."""
+    stacks = [one.stack for one in old.spec.folders]
+    new = [one for one in given if not one.is_named and one.stack not in stacks]
+    for stack in (name for name in stacks if all(one.stack != name for one in given)):
+        if new and stack in view.stacks and view.git_stacks[stack].outcome is SyncOutcome.MISSING:
+            path = new[0].path
+            raise Conflict(
+                f"the folder of stack {stack} is gone, and {path} would become a second stack, "
+                "with empty volumes",
+                hint=f"if the folder has moved, write --path {stack}={path}; for a new stack, "
+                f"--path {new[0].stack}={path}",
+            )
 
 
 def _access(old: SourceSpec, change: SourceChange, folders: Sequence[Folder]) -> Access:

@@ -103,6 +103,15 @@ def test_a_source_is_found_by_its_url_and_keeps_its_other_settings(git):
     assert "prod or test" in git("sync", 3)
 
 
+def test_a_renamed_folder_becomes_no_second_stack_by_accident(git):
+    git.view = with_stack(git.view, stack("db", web=0))
+    git.add("--path db")
+    git.view = polled(git.view, db="missing")
+    assert "--path db=database" in git(f"add {URL} --path database", 6)
+    spec = git.add("--path db=database --path blog")
+    assert [(one.stack, one.path) for one in spec.folders] == [("db", "database"), ("blog", "blog")]
+
+
 def test_the_correction_of_a_url_also_corrects_the_name_of_its_stack(git):
     git.add("", url="git@example.com:shpo")
     assert git.add("--name shpo", url="git@example.com:shop").access.stacks == ("shop",)
