@@ -2,8 +2,8 @@
 
 `moved.txt` has a row for each old name, with the modules that have its content today. A module
 that moved as a whole is the same object under both names. Any other old name is a module that
-looks up missing attributes in its successors. Once a program has used the old name, the module's
-functions also take their arguments by the old names.
+looks up missing attributes in its successors. Importing the old name also lets the module's
+functions take their renamed arguments by the old names.
 """
 
 import sys

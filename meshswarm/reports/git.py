@@ -130,8 +130,10 @@ def force_command(stack: GitStack) -> str:
 def correction(source: GitSource, stack: GitStack) -> str:
     """Return the hint for a commit that has not succeeded."""
     if stack.outcome is not SyncOutcome.MISSING:
-        other = "let the service start empty" if stack.needs_consent else "try this commit again"
-        return f"push a correction, or {other}:\n       {force_command(stack)}"
+        ways = "push a correction, or try this commit again"
+        if stack.needs_consent:
+            ways = "go back to the volume's old name or path, or let the service start empty"
+        return f"{ways}:\n       {force_command(stack)}"
     only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""
     return (
         f"if the file has moved, run `meshswarm git add {source.spec.url} --name {source.name} "

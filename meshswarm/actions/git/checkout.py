@@ -28,7 +28,6 @@ from meshswarm.compose.stack_name import stack_name
 from meshswarm.errors import Invalid, NotFound
 
 _UNSET = re.compile(r"(.* is not set); an empty string is used", re.DOTALL)
-_MISSING = re.compile(r"(.*): the folder is not in the project, so the service gets an empty one")
 _SET_IT = "give it a default, or commit it in `.env`; for passwords see `meshswarm help git`"
 
 
@@ -54,7 +53,7 @@ def load_folder(
         loaded = load_opened(evolve(project, name=stack), files.read, files.look, identity)
         if not is_named:
             _check_name(project, files.read, path, stack)
-        if faults := [*_unset_variables(loaded), *_missing_folders(loaded), *_uses_of_pwd(loaded)]:
+        if faults := [*_unset_variables(loaded), *_uses_of_pwd(loaded)]:
             message = f"{project.files[0].shown} uses a variable or path that the repository lacks"
             raise Invalid(message, details=faults[:MAX_TOLD])
         warnings = (*_check_folders(files, loaded), *loaded.warnings)
@@ -128,11 +127,6 @@ def _unset_variables(loaded: Loaded) -> Iterator[str]:
             yield f"{spec.name}: the variable {name:.80} is not set; {_SET_IT}"
 
 
-def _missing_folders(loaded: Loaded) -> Iterator[str]:
-    for found in filter(None, map(_MISSING.fullmatch, loaded.warnings)):
-        yield f"{found[1]}: the folder is missing; if it is meant to be empty, commit a `.gitkeep`"
-
-
 def _uses_of_pwd(loaded: Loaded) -> Iterator[str]:
     """Yield an error for each service, job, file or build that has the project's absolute path."""
     mounted = {content.name for one in loaded.taken for content in one.contents}
@@ -162,6 +156,9 @@ def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
             one.is_written and (one.path == use.path or use.path.startswith(f"{one.path}/"))
             for one in loaded.folders
         )
+        if not (entries or is_volume):
+            hint = "if it is meant to be empty, commit a file `.gitkeep` in it"
+            raise Invalid(f"the folder `{source}` is missing", where=use.service, hint=hint)
         # Git keeps no empty folders, so people put files such as `.gitkeep` into them.
         names = (posixpath.basename(one.path) for one in entries if one.kind is EntryKind.FILE)
         if is_volume and any(not name.startswith((".git", ".keep")) for name in names):

@@ -8,12 +8,13 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import specs_of
-from meshswarm.actions.checks.volume_warnings import data_left_behind
 from meshswarm.actions.events import Applied, Event, Tell, warn
+from meshswarm.actions.git import data_left
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
 from meshswarm.actions.stacks.changes import removed_by, spec_changes
 from meshswarm.actions.stacks.deploy import deploy
+from meshswarm.actions.stacks.folder_volumes import with_kept_folders
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.revisions import HISTORY
 from meshswarm.actions.standby.snapshots import NoSnapshot
@@ -50,7 +51,9 @@ async def deploy_folder(
     if not row.baseline:
         _check_takeover(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded, row)
     if row.confirmed != row.fingerprint:
-        _check_data(await client.read(Table.SERVICES, Table.HELD_VOLUMES, Table.NODES), loaded)
+        present = await client.read(*data_left.TABLES)
+        if found := data_left.data_left(present, with_kept_folders(present, loaded)):
+            raise Invalid(LEAVES_DATA, details=found)
     if is_behind_another(view, view.git_sources[row.source], row.name):
         _check_shared(await client.read(Table.SERVICES), loaded.spec)
     if row.mending and row.baseline:
@@ -76,13 +79,6 @@ async def deploy_folder(
         await deploy(client, loaded, choices, wait_s=None, tell=told)
     except (NoSnapshot, WaitTimedOut) as error:  # their hints name options of `deploy`
         raise Unavailable(error.message, details=error.details) from error
-
-
-def _check_data(view: View, loaded: Loaded) -> None:
-    """Raise `Invalid` where `deploy` warns of a new, empty volume. Nobody watches a push."""
-    if found := [one for spec in specs_of(loaded.spec) for one in data_left_behind(view, spec)]:
-        hint = "keep the name of a volume, and the path of a folder relative to the Compose file"
-        raise Invalid(LEAVES_DATA, details=found, hint=hint)
 
 
 def _check_shared(view: View, stack: StackSpec) -> None:

@@ -35,7 +35,7 @@ def with_kept_folders(view: View, loaded: Loaded) -> StackSpec:
     name, holders = loaded.spec.name, holders_of(view)
     sent = {
         (mount.kind, mount.project_path): mount.content
-        for spec in _present(view, name)
+        for spec in present_specs(view, name)
         for mount in spec.task.mounts
         if mount.content
     }
@@ -122,7 +122,8 @@ def late_manager(view: View) -> Behind | None:
     return behind(view, managers, WITH_FOLDERS)
 
 
-def _present(view: View, stack: str) -> list[ServiceSpec]:
+def present_specs(view: View, stack: str) -> list[ServiceSpec]:
+    """Return the specs of the stack's services and jobs in the cluster."""
     specs = (
         *(one.spec for one in view.services.values()),
         *(one.spec.service for one in view.jobs.values()),
@@ -132,7 +133,7 @@ def _present(view: View, stack: str) -> list[ServiceSpec]:
 
 def _known(view: View, loaded: Loaded) -> set[str]:
     """Return the names of the volumes and configs that folders must stay in."""
-    tasks = [one.task for one in _present(view, loaded.spec.name)]
+    tasks = [one.task for one in present_specs(view, loaded.spec.name)]
     known = {*holders_of(view), *(one.source for task in tasks for one in task.mounts)}
     known |= {use.source for task in tasks for use in task.files}
     if late_manager(view):

@@ -166,7 +166,7 @@ BOUND = "volumes: {v: {driver: local, driver_opts: {o: bind, type: none, device:
         (web("volumes: ['./d:/d:ro']") | LFS, "`app/d/e/video` is stored in Git LFS"),
         (web("volumes: ['./d:/d']") | LFS | {"app/d/a": LARGE}, "Git LFS"),
         (web("build: .") | LFS, "Git LFS"),
-        (web("volumes: ['./html:/html:ro']"), "web.volumes[0]: the folder is missing"),
+        (web("volumes: ['./html:/html:ro']"), "the folder `app/html` is missing"),
         (web("env_file: [key]") | {"app/key": Link("(git-crypt)")}, "encrypted with git-crypt"),
         (web("build: 'https://example.invalid/a.git'"), "is not in the repository"),
         (web("build: {additional_contexts: {a: ../../outside}}"), "with additional_contexts"),

@@ -1,0 +1,69 @@
+"""Which commits would start a service on an empty volume in place of one with data."""
+
+import pytest
+
+from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.git.data_left import data_left
+from meshswarm.actions.stacks.folder_volumes import with_kept_folders
+from meshswarm.store.commands import PutStack
+from meshswarm.store.topics.volumes import HoldVolumes
+from tests.actions.git.checkouts import checkout, load
+from tests.support.fake_cluster import cluster_of, then
+
+BACKUP = "./data:/all"
+
+
+def compose(**mounts):
+    """A file with one mount for each service. The name `job` makes a job."""
+    text = "volumes: {a: {}, b: {}}\nservices:\n  web: {image: web}\n"
+    for name, mount in mounts.items():
+        start = "jobs:\n  job: {triggers: {manual: true}, " if name == "job" else f"  {name}: {{"
+        text += f"{start}image: web, volumes: ['{mount}']}}\n"
+    return {"app/compose.yml": text}
+
+
+def left_by(folder, first, second, *, has_run=True):
+    view = cluster_of("n1")
+    old, new = (
+        load(checkout(folder / n, compose(**one))) for n, one in (("1", first), ("2", second))
+    )
+    view = then(view, PutStack(spec=with_kept_folders(view, old)))
+    for spec in specs_of(with_kept_folders(view, old)) if has_run else ():
+        if names := tuple(one.source for one in spec.task.mounts):
+            where = {"node_id": view.find_node("n1").id, "placed_at": 1}
+            view = then(view, HoldVolumes(service=spec.name, slot="1", names=names, **where))
+    return data_left(view, with_kept_folders(view, new))
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"db": "a:/d"}, {"db": "b:/d"}),
+        ({"db": "./data:/d"}, {"db": "../data:/d"}),
+        ({"db": "a:/d/data"}, {"db": "b:/d"}),
+        ({"db": "a:/d"}, {"pg": "b:/d"}),
+        ({"job": "a:/d"}, {"job": "b:/d"}),
+        ({"db": "/srv/a:/d"}, {"pg": "/srv/b:/d"}),
+        ({"db": "a:/d", "backup": "a:/all"}, {"db": "b:/d", "backup": "a:/all"}),
+        ({"db": "./data/db:/d", "backup": BACKUP}, {"db": "./data/pg:/d", "backup": BACKUP}),
+    ],
+)
+def test_a_new_place_for_used_data_is_found(tmp_path, first, second):
+    (said,) = left_by(tmp_path / "used", first, second)
+    assert "the data in " in said
+    assert left_by(tmp_path / "unused", first, second, has_run=False) == []
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"db": "a:/d"}, {"pg": "a:/other"}),
+        ({"db": "a:/d"}, {"db": "a:/d", "cache": "b:/d"}),
+        ({"db": "a:/d", "cache": "b:/d"}, {"db": "a:/d"}),
+        ({"db": "./data/db:/d"}, {"db": "./data/db:/d", "backup": BACKUP}),
+        ({"db": "./data/db:/d", "backup": BACKUP}, {"db": "./data/db:/d"}),
+        ({"db": "./data:/d"}, {"db": "./data:/d", "www": "./data/public:/www:ro"}),
+    ],
+)
+def test_services_come_and_go_around_data_that_stays(tmp_path, first, second):
+    assert left_by(tmp_path, first, second) == []
