@@ -5,7 +5,6 @@ from collections.abc import Iterable, Iterator
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, note
-from meshswarm.actions.files import OWNER_LABEL
 from meshswarm.errors import Conflict
 from meshswarm.model.git import GitStack, SyncOutcome
 from meshswarm.store import commands
@@ -78,8 +77,10 @@ def _stack_of(view: View, command: Command) -> str | None:
             return command.spec.stack
         case commands.ScaleService() | commands.RemoveService() | commands.RollBackService():
             return view.services[command.service_id].spec.stack
-        case commands.PutConfig() | commands.PutSecret():
-            return command.labels.get(OWNER_LABEL)
+        case commands.PutConfig(name=name):
+            return next((one.name for one in view.stacks.values() if name in one.configs), None)
+        case commands.PutSecret(name=name):
+            return next((one.name for one in view.stacks.values() if name in one.secrets), None)
         case RemoveJob():
             return view.jobs[command.job_id].spec.stack
     return None

@@ -48,6 +48,7 @@ from meshswarm.model.file import FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import RemoveConfig, RemoveSecret, UseNewest
 from meshswarm.store.lookups import git
+from meshswarm.store.view import Table
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[
@@ -198,7 +199,9 @@ def update(
         labels = {key: text for key, text in present.labels.items() if key not in removed} | added
         command = await put(client, kind, name, content, labels, present.version, present)
         if content is not None and OWNER_LABEL in labels:
-            check_by_hand(await client.read(*git.TABLES), [command], options.on_notice)
+            check_by_hand(
+                await client.read(Table.STACKS, *git.TABLES), [command], options.on_notice
+            )
         effects = (await client.propose(command)).effects
         done: tuple[tuple[str, str], ...] = ()
         if content is not None:
