@@ -142,6 +142,12 @@ def correction(source: GitSource, stack: GitStack) -> str:
     )
 
 
+def waiting_line(stack: GitStack) -> str:
+    """Return the command that explains a rollout; empty if none is under way."""
+    is_rolling = stack.outcome is SyncOutcome.DEPLOYING
+    return f"to see what it waits for: meshswarm why {stack.name}" if is_rolling else ""
+
+
 def running_line(stack: GitStack) -> str:
     """Return which commit is deployed in place of the stack's last one; empty if no other is."""
     if stack.applied.id in ("", stack.commit.id):

@@ -114,6 +114,8 @@ def _progress(view: View, row: GitStack) -> str:
         state, reason = "rolling back", row.reason
     elif row.outcome.is_open and row.reason:
         state, reason = f"{state}, and the cluster keeps trying", row.reason
+    elif waiting := words.waiting_line(row):
+        state = f"{state}; {waiting}"
     return "\n".join(words.Remark(f"{row.name}: {state}", reason=reason).lines())
 
 

@@ -36,7 +36,8 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
         more = f"meshswarm git inspect {source.name}"
         lines = [line for one in remarks for line in one.lines(more)]
-        return "\n".join(filter(None, (*lines, words.warning_line(stack))))
+        lines += [words.waiting_line(stack), words.warning_line(stack)]
+        return "\n".join(filter(None, lines))
 
     return Listing(
         columns=(

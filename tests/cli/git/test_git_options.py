@@ -183,6 +183,16 @@ def test_sync_waits_for_all_stacks_and_ends_as_deploy_does(git, outcome, code):
     assert not steps
 
 
+def test_a_rollout_names_the_command_that_explains_its_wait(git):
+    git.add("--path a")
+    git.view = polled(git.view, a="deploying")
+    assert "meshswarm why a" in " ".join(git("ls").split())
+    steps = ["deploying", "succeeded"]
+    git.on_change = lambda view: polled(view, a=steps.pop(0))
+    git("sync")
+    assert git.err.count("meshswarm why a") == 1
+
+
 def test_a_wait_ends_with_its_time_or_with_a_pause(git):
     git.add("")
     assert f"still waits for {URL}" in git("sync --timeout 0", 8)
