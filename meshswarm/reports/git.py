@@ -132,7 +132,7 @@ def correction(source: GitSource, stack: GitStack) -> str:
     if stack.outcome is not SyncOutcome.MISSING:
         ways = "push a correction, or try this commit again"
         if stack.needs_consent:
-            ways = "go back to the volume's old name or path, or let the service start empty"
+            ways = "keep the volume's present name or path, or deploy without its data"
         return f"{ways}:\n       {force_command(stack)}"
     only = f" --stack {stack.name}" if len(source.spec.folders) > 1 else ""
     return (

@@ -1,4 +1,4 @@
-"""Find the data that a commit would leave behind for a new, empty volume. Pure.
+"""Find the data that a commit would leave behind for an empty or an older volume. Pure.
 
 A deploy by hand only warns of that. But nobody watches a push, so the commit is refused.
 """
@@ -9,6 +9,7 @@ from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.volume_warnings import data_left_behind
 from meshswarm.actions.stacks.folder_volumes import present_specs
 from meshswarm.control.volumes.host_volumes import volumes_of
+from meshswarm.formats.placeholders import partly_filled
 from meshswarm.formats.wording import listed
 from meshswarm.model.host_data import data_paths, path_of
 from meshswarm.model.service import ServiceSpec
@@ -32,25 +33,30 @@ def data_left(view: View, stack: StackSpec) -> list[str]:
 def _exchanged(view: View, old: Sequence[ServiceSpec], new: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence if a place with data loses its last writer, while a new place gets one.
 
-    This finds a volume that is renamed together with its service or its target.
+    This finds a volume that is renamed together with its service or its target, and the return to
+    a volume with older data.
     """
     before, after = ({one for spec in specs for one in _written(spec)} for specs in (old, new))
-    left = {(name, part) for name, part in before - after if _has_data(view, name)}
-    empty = {(name, part) for name, part in after - before if part or not _has_data(view, name)}
-    if left and empty:
-        yield f"the stack would leave the data in {_named(left)}, and begin {_named(empty)} empty"
+    left, taken = _with_data(view, before) - _with_data(view, after), after - before
+    if left and taken:
+        yield f"the stack leaves the data in {_named(left)} behind, and uses {_named(taken)}"
 
 
 def _written(spec: ServiceSpec) -> Iterator[Place]:
     own = {*volumes_of(spec.task), *data_paths(spec)}
     for mount in spec.task.mounts:
         if (name := path_of(mount) or mount.source or "") in own and not mount.read_only:
-            yield name, mount.subpath
+            yield partly_filled(name, {".Service.Name": spec.name}), mount.subpath
 
 
-def _has_data(view: View, name: str) -> bool:
-    rows = view.held_volumes.values()
-    return any(name_for(name, row.service, row.slot) in places_of(row) for row in rows)
+def _with_data(view: View, places: set[Place]) -> set[Place]:
+    """Return the places that tasks have used, each by the name that it has for its slot."""
+    return {
+        (used, part)
+        for row in view.held_volumes.values()
+        for name, part in places
+        if (used := name_for(name, row.service, row.slot)) in places_of(row)
+    }
 
 
 def _named(places: set[Place]) -> str:

@@ -47,13 +47,14 @@ async def deploy_folder(
     load = partial(load_folder, is_named=folder.is_named, identity=identity)
     if (loaded := await asyncio.to_thread(load, root, folder.path, folder.stack)) is None:
         raise Unavailable("the leader's copy of the commit was deleted")
-    warn(tell, loaded.warnings)
+    present = await client.read(*data_left.TABLES)
+    left = data_left.data_left(present, with_kept_folders(present, loaded))
+    is_confirmed = row.confirmed == row.fingerprint
+    warn(tell, [*(left if is_confirmed else ()), *loaded.warnings])  # lists show only the first
     if not row.baseline:
         _check_takeover(await client.read(Table.SERVICES, Table.JOBS, Table.RUNS), loaded, row)
-    if row.confirmed != row.fingerprint:
-        present = await client.read(*data_left.TABLES)
-        if found := data_left.data_left(present, with_kept_folders(present, loaded)):
-            raise Invalid(LEAVES_DATA, details=found)
+    if left and not is_confirmed:
+        raise Invalid(LEAVES_DATA, details=left)
     if is_behind_another(view, view.git_sources[row.source], row.name):
         _check_shared(await client.read(Table.SERVICES), loaded.spec)
     if row.mending and row.baseline:

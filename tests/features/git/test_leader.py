@@ -152,6 +152,8 @@ async def test_a_commit_leaves_data_behind_only_if_a_user_names_its_stack(tmp_pa
         assert (git.row().needs_consent, volume()) == (True, used)
         await force("--stack", "shop")
         assert (git.row().outcome, volume()[:10]) == (SyncOutcome.SUCCEEDED, "shop_other")
+        await until(lambda: git.row().warnings)
+        assert f"without the data in {used}" in git.row().warnings[0]
 
 
 async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch):
