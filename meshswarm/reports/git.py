@@ -7,6 +7,8 @@ from attrs import evolve, frozen
 from meshswarm.formats.plain_text import plain_line, plain_text
 from meshswarm.formats.wording import age, listed
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
+from meshswarm.model.image_messages import ON_NO_NODE
+from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.git import is_followed, is_mended
 from meshswarm.store.view import View
 
@@ -185,7 +187,7 @@ def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
         return [Remark(f"git source {name} is paused", f"meshswarm git resume {name}")]
     if not is_followed(view, source):
         text = f"git source {name} waits, because this restored cluster is on hold"
-        return [Remark(text, "meshswarm backup ls")]
+        return [Remark(text, "to end the hold: meshswarm backup resume")]
     if not source.trouble:
         return []
     what = (
@@ -229,7 +231,20 @@ def explained(view: View, stack: GitStack, now_ms: int) -> Iterator[str]:
         yield outcome_remark(stack).text
     for remark in (*source_remarks(view, source, now_ms), *stack_remarks(view, stack, now_ms)):
         yield from remark.lines()
+    if _lacks_an_image(view, stack):
+        hint = f"to build them again: {force_command(stack)}"
+        yield from Remark("no node that is up has the images of this commit", hint).lines()
     yield from (f"warning: {reason_line(one)}" for one in stack.warnings)
+
+
+def _lacks_an_image(view: View, stack: GitStack) -> bool:
+    """Return whether a service is down because no node has its image, as after a restore."""
+    for service in view.services_of(stack.name):
+        statuses = [task.status for task in view.tasks_of(service.id)]
+        is_down = all(one.state is not TaskState.RUNNING for one in statuses)
+        if is_down and any(ON_NO_NODE in one.message for one in statuses):
+            return True
+    return False
 
 
 def troubles(view: View, now_ms: int) -> Iterator[tuple[str, Remark]]:

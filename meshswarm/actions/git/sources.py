@@ -107,6 +107,8 @@ def _notices(
 ) -> Iterator[Notice]:
     """Yield the effects of the change that the user has not asked for in so many words."""
     had, address = old.login if old else None, parsed(spec.url)
+    if old and old.url != spec.url:
+        yield note(f"its URL was {old.url}, and is now {spec.url}")
     trusted = spec.login.host_keys if spec.login else ()
     if trusted and not change.host_key and not (had and had.host_keys == trusted):
         head = f"from now on, the cluster trusts these SSH keys of {address.host}:"

@@ -103,6 +103,12 @@ def test_a_source_is_found_by_its_url_and_keeps_its_other_settings(git):
     assert "prod or test" in git("sync", 3)
 
 
+def test_another_spelling_of_the_url_is_named(git):
+    git.add("", url="git@example.com:shop")
+    git.add("", url="git@example.com:shop.git")
+    assert "its URL was git@example.com:shop, and is now git@example.com:shop.git" in git.err
+
+
 def test_a_renamed_folder_becomes_no_second_stack_by_accident(git):
     git.view = with_stack(git.view, stack("db", web=0))
     git.add("--path db")

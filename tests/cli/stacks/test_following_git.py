@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from attrs import evolve
 
 from meshswarm.actions.stacks.prepare import Choices, prepare
 from meshswarm.answers import LEADER, Answer, ManagerStatus
@@ -11,8 +12,10 @@ from meshswarm.cli.doctor.cluster_facts import ClusterFacts
 from meshswarm.cli.main import main
 from meshswarm.cluster.status import git_programs
 from meshswarm.compose.load import Loaded
+from meshswarm.model.image_messages import ON_NO_NODE
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.reports.event_history import changes, past
 from meshswarm.store.commands import PutService, RemoveStack
 from meshswarm.store.handlers.git.events import KEPT_EVENTS, MAX_DETAIL
@@ -78,6 +81,16 @@ def test_why_names_a_migration_that_keeps_failing(run, words):
     world.propose(PutService(spec=spec_of("bad", "shop_migrate", mode=Mode.REPLICATED_JOB)))
     world.run(20)
     assert "\nshop_migrate.1 " in run(world, words)
+
+
+@pytest.mark.parametrize("words", ["why shop", "why web"])
+def test_why_names_the_command_that_builds_a_lost_image_again(run, words):
+    world, command = GitWorld("a"), "meshswarm git sync repo --force --stack shop"
+    assert command not in run(world, words)
+    lost = TaskStatus(state=TaskState.FAILED, message=f"image web {ON_NO_NODE}")
+    tasks = {key: evolve(task, status=lost) for key, task in world.view.tasks.items()}
+    world.view = evolve(world.view, tasks=tasks)
+    assert command in run(world, words)
 
 
 def test_the_step_of_a_pending_commit_is_shown_and_is_no_trouble(run):
