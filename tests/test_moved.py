@@ -1,4 +1,4 @@
-"""Programs that were written for release 0.3 find its modules, functions and classes."""
+"""Programs that were written for release 0.3 or 0.4 find its modules, functions and classes."""
 
 import ast
 import importlib
@@ -45,7 +45,7 @@ WITHDRAWN = {
     "meshswarm.store.transaction.KEYS_AT_ONCE",
     "meshswarm.store.view_encoding.view_steps",
 }
-"""Modules and names that only shortened pauses of a node's event loop, or that nothing used."""
+"""Names of release 0.3 that only shortened pauses of a node's event loop, or that nothing used."""
 
 
 def lacking(statements, owner, renamed):
@@ -99,9 +99,12 @@ def has_left_the_package(module: str) -> bool:
 
 
 @pytest.mark.slow
-def test_every_name_and_argument_of_the_release_is_there(tmp_path):
+@pytest.mark.parametrize(
+    ("commit", "withdrawn"), [("1ccc3a87", WITHDRAWN), ("378bb76a", set())], ids=["0.3", "0.4"]
+)
+def test_every_name_and_argument_of_the_release_is_there(tmp_path, commit, withdrawn):
     missing = set()
-    for file in sorted(released(tmp_path, "1ccc3a87").rglob("*.py")):
+    for file in sorted(released(tmp_path, commit).rglob("*.py")):
         name = ".".join(file.relative_to(tmp_path).with_suffix("").parts).removesuffix(".__init__")
         if file.stem in PROGRAMS or has_left_the_package(name):
             continue
@@ -112,7 +115,7 @@ def test_every_name_and_argument_of_the_release_is_there(tmp_path):
         else:
             old = ast.parse(file.read_text()).body
             missing |= {f"{name}.{one}" for one in lacking(old, module, renamed_in(name))}
-    assert missing == WITHDRAWN
+    assert missing == withdrawn
 
 
 def test_a_renamed_argument_keeps_its_old_name():

@@ -31,7 +31,7 @@ from meshswarm.store.commands import (
     RegisterNode,
     ReportTasks,
 )
-from meshswarm.store.news import release_0_2, release_0_3, release_0_4
+from meshswarm.store.news import release_0_2, release_0_3, release_0_4, release_0_5
 from meshswarm.store.news.news import News
 from meshswarm.store.view import View
 
@@ -42,6 +42,7 @@ RELEASES: Mapping[Version, News] = {
     (0, 2): release_0_2.NEWS,
     (0, 3): release_0_3.NEWS,
     (0, 4): release_0_4.NEWS,
+    (0, 5): release_0_5.NEWS,
 }
 
 RELEASE = max(RELEASES)
@@ -141,7 +142,7 @@ def known_to(command: Command, late: Behind, news: News | None = None) -> Comman
     """
     news = news or news_since(release_of(late.version))
     if isinstance(command, Batch):
-        known = [one for one in command.commands if type(one) not in news.classes]
+        known = tuple(one for one in command.commands if type(one) not in news.classes)
         return evolve(command, commands=_without(known, news)) if known else None
     if isinstance(command, Group):
         parts = (known_to(one, late, news) for one in command.commands)
@@ -166,7 +167,8 @@ def _without(value: Any, news: News) -> Any:
     if isinstance(value, Mapping):
         return {key: _without(one, news) for key, one in value.items()}
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):
-        return tuple(_without(one, news) for one in value)
+        kind = list if isinstance(value, list) else tuple  # a list never equals a tuple
+        return kind(_without(one, news) for one in value)
     if not attrs.has(type(value)):
         return value
     added = news.attributes.get(type(value), frozenset())

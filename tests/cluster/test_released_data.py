@@ -8,6 +8,7 @@ with a snapshot and the log behind it. That release itself computed the digest o
 - 0.2, which is encrypted: members, join tokens, a limited client, a stack, configs, a secret.
 - 0.3: an autoscaled service, a secret, alert receivers, a pool, credentials, a registry login, a
   scheduled backup of a volume, and services and networks that were posted by Docker's API.
+- 0.4: a stack with its revision, configs and a secret.
 
 `released/0.3.backup` is what `cluster backup` of that release wrote for the same cluster.
 """
@@ -43,6 +44,7 @@ STATES = {
     "0.1": (119, "3c8c690466d13fbe020f6e7b2c18c205"),
     "0.2": (154, "b3b7effe98d408c61c66ba4aefe69180"),
     "0.3": (110, "08b42563aeccc1e5fe5e3b3a09787f4d"),
+    "0.4": (35, "ccadf8459037fc34bd4ff9d6efa088ce"),
 }
 """By release: the last log entry, and the digest of the state that it leads to."""
 
@@ -50,6 +52,7 @@ SERVICES = {
     "0.1": ["shop_db", "shop_migrate", "shop_nightly-1", "shop_web"],
     "0.2": ["shop_db", "shop_web"],
     "0.3": ["shop_db", "shop_web"],
+    "0.4": ["shop_db", "shop_web"],
 }
 """By release: the services of the tasks that the agent has saved."""
 

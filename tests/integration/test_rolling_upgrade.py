@@ -17,7 +17,12 @@ from tests.support.released import released
 
 pytestmark = pytest.mark.slow
 
-COMMITS = {"0.1.0": "66a6157", "0.2.0.dev0": "69b382f", "0.3.0.dev0": "1ccc3a87"}
+COMMITS = {
+    "0.1.0": "66a6157",
+    "0.2.0.dev0": "69b382f",
+    "0.3.0.dev0": "1ccc3a87",
+    "0.4.0": "b1a5b4e7",
+}
 
 
 PATIENT = {"MESHSWARM_LIVENESS_DOWN_MS": "60000"}

@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -16,10 +17,13 @@ from meshswarm.store.commands import (
     ForgetTask,
     Group,
     LoseTask,
+    PutStack,
     ReportTasks,
     ScaleService,
     SetDesired,
     TaskReport,
+    decode_command,
+    encode_command,
 )
 from meshswarm.store.versions import (
     Behind,
@@ -30,6 +34,7 @@ from meshswarm.store.versions import (
     release_of,
 )
 from meshswarm.store.view import Table, View, build_view
+from tests.compose.loading import loaded
 from tests.support.builders import node
 from tests.support.schema import schema
 
@@ -46,7 +51,7 @@ def schema_of(release: str) -> Any:
     return json.loads(Path(__file__).with_name(f"schema-{release}.json").read_text())
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4"])
 def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     released = schema_of(release)
     changed = {
@@ -60,7 +65,7 @@ def test_what_a_release_stored_is_still_read_as_it_was_meant(release):
     assert released["tables"] == NOW["tables"][: len(released["tables"])]
 
 
-@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3", "0.4"])
 def test_news_lists_all_that_was_added_since(release):
     released, news = schema_of(release), news_since(release_of(release))
     assert len(news.tables) == len(NOW["tables"]) - len(released["tables"])
@@ -137,3 +142,13 @@ def test_a_new_first_member_of_an_enumeration_becomes_one_that_the_older_manager
     from_the_leader = Batch(commands=(SetDesired(task_id="t1", desired=DesiredState.FETCHED),))
     [known] = known_to(from_the_leader, Behind(name="n2", version="0.3.0")).commands
     assert known.desired is DesiredState.READY
+
+
+def test_a_stack_with_lists_in_its_ipam_needs_no_new_release():
+    text = """
+        services: {web: {image: app}}
+        networks: {default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}
+    """
+    command = decode_command(encode_command(PutStack(spec=loaded(dedent(text)).spec)))
+    known = known_to(command, Behind(name="n2", version="0.4.0"))
+    assert encode_command(known) == encode_command(command)

@@ -1,6 +1,7 @@
 """The source of earlier releases, from the history of this repository."""
 
 import io
+import os
 import subprocess
 import tarfile
 from pathlib import Path
@@ -16,7 +17,8 @@ def released(directory: Path, commit: str) -> Path:
         ["git", "-C", str(ROOT), "archive", commit, "meshswarm"], capture_output=True, check=False
     )
     if archive.returncode:
-        pytest.skip("the history of this repository is not here: git fetch --unshallow")
+        give_up = pytest.fail if os.environ.get("CI") else pytest.skip
+        give_up("the history of this repository is not here: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as source:
         source.extractall(directory, filter="data")
     return directory
