@@ -203,6 +203,10 @@ class Engine:
         """Return a client for a `with` block. Its calls cost far less than a `docker` process."""
         return closing(APIClient(self.url, version="auto", timeout=int(START_S)))
 
+    def load(self, saved: bytes) -> None:
+        """Load the images of an archive, as `docker load` does."""
+        subprocess.run(["docker", "-H", self.url, "load", "--quiet"], input=saved, check=True)
+
     def inspected(self, *containers: str) -> list[Any]:
         """What the engine tells of these; who is gone by now is left out."""
         reported: list[Any] = []

@@ -1,18 +1,16 @@
 """Real PostgreSQL for the rig: an image, and a client that records each confirmed write.
 
 The programs are conda-forge's, since Debian's package would add a service and a user to this
-machine. The image has only the files that the server needs, at the paths that they have here.
+machine. The image has only the files that the server needs, at the paths that they have here. It
+behaves as the official image does; `postgres-entrypoint.sh` is its entrypoint.
 """
 
-import io
 import itertools
-import json
 import os
 import re
 import select
 import shutil
 import subprocess
-import tarfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -22,36 +20,35 @@ from pathlib import Path
 from attrs import frozen
 
 from tools.rig.engine import Engine
+from tools.rig.image import Image, Layer
 
 PACKAGE = "postgresql=17.10"
 HOME = Path(__file__).resolve().parents[2] / ".venv" / "postgres"
-IMAGE = "meshswarm-test/postgres:1"
+ENTRYPOINT = Path(__file__).with_name("postgres-entrypoint.sh")
 DATA = "/var/lib/postgresql/data"
 PORT = 5432
-NOBODY = 65534
+USER_ID = 999
 
 PROGRAMS = (
     "bin/postgres",
     "bin/initdb",
     "bin/psql",
+    "bin/pg_ctl",
     "bin/pg_dump",
     "bin/pg_isready",
     "lib/plpgsql.so",
     "lib/dict_snowball.so",
 )
-SHARED = ("*.sql", "*.sample", "*.bki", "*.txt", "extension/plpgsql*", "timezonesets/*")
+SHARED = ("*.sql", "pg_*.sample", "*.bki", "*.txt", "extension/plpgsql*", "timezonesets/*")
 SHARED_FOR_ENGLISH = ("tsearch_data/english.stop", "zoneinfo/UTC", "zoneinfo/GMT")
 
-START = f"""
-if [ ! -e {DATA}/PG_VERSION ]; then
-    method=${{POSTGRES_PASSWORD_FILE:+scram-sha-256}}
-    initdb --username postgres --auth trust --no-locale --no-instructions \\
-        ${{method:+--pwfile "$POSTGRES_PASSWORD_FILE"}} || exit 1
-    echo "host all all all ${{method:-trust}}" >> {DATA}/pg_hba.conf
-    echo 'create table writes (number bigint primary key)' | postgres --single postgres
-fi
-exec postgres -c listen_addresses='*'
-"""
+LISTENING = "listen_addresses = '*'\nunix_socket_directories = '/var/run/postgresql, /tmp'\n"
+"""The official image has its socket in the first folder, and these clients look in the second."""
+
+IMAGE = "meshswarm-test/postgres:1"
+"""The image for a `Writer`: it creates the table `WRITES`, and asks for no password."""
+
+WRITES = "create table writes (number bigint primary key)"
 
 ANSWER_S = 1.0
 """How long a writer waits for a confirmation before it connects again."""
@@ -70,40 +67,51 @@ def install() -> str | None:
 
 def put_image(*engines: Engine) -> None:
     """Create `IMAGE` in these engines."""
-    repository, _, tag = IMAGE.partition(":")
-    changes = [
-        f"CMD {json.dumps(['sh', '-c', START])}",
-        f"ENV PATH={HOME}/bin:/bin PGDATA={DATA} TZ=UTC",
-        "USER nobody",
-    ]
-    files = _file_system()
+    saved = saved_image()
     for engine in engines:
-        with engine.api() as api:
-            api.import_image_from_data(files, repository=repository, tag=tag, changes=changes)
+        engine.load(saved)
 
 
-def _file_system() -> bytes:
-    programs = [HOME / name for name in PROGRAMS]
-    linked = subprocess.run(["ldd", *programs], check=True, capture_output=True, text=True).stdout
-    libraries = {Path(os.path.normpath(one)) for one in re.findall(r"(/\S+) \(0x", linked)}
+def saved_image() -> bytes:
+    """Return `IMAGE` as an archive for `docker load`."""
+    return official_image(WRITES, POSTGRES_HOST_AUTH_METHOD="trust").saved(IMAGE)
+
+
+def official_image(first_statement: str = "", **variables: str) -> Image:
+    """Return the stand-in for `postgres:17`, with further variables and a script in `initdb.d`."""
+    return Image(
+        layer=_layer(first_statement),
+        variables={"PATH": f"/usr/local/bin:{HOME}/bin:/bin", "PGDATA": DATA, "TZ": "UTC"}
+        | variables,
+        entrypoint=("docker-entrypoint.sh",),
+        command=("postgres",),
+        volumes=(DATA,),
+        ports=(PORT,),
+        stop_signal="SIGINT",
+    )
+
+
+def _layer(first_statement: str) -> bytes:
+    programs, setpriv = [HOME / name for name in PROGRAMS], Path(shutil.which("setpriv") or "")
     shared = [one for name in SHARED + SHARED_FOR_ENGLISH for one in HOME.glob(f"share/{name}")]
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-
-        def add(name: str, content: bytes | None, *, mode: int = 0o755, owner: int = 0) -> None:
-            member = tarfile.TarInfo(name.lstrip("/"))
-            member.type = tarfile.DIRTYPE if content is None else tarfile.REGTYPE
-            member.size, member.mode, member.uid = len(content or b""), mode, owner
-            tar.addfile(member, io.BytesIO(content or b""))
-
-        add("/tmp", None, mode=0o1777)
-        add(DATA, None, mode=0o700, owner=NOBODY)
-        add("/dumps", None, owner=NOBODY)
-        add("/etc/passwd", f"nobody:x:{NOBODY}:{NOBODY}::/:/bin/sh\n".encode())
-        add("/bin/sh", Path(shutil.which("busybox") or "busybox").read_bytes())
-        for path in sorted({*programs, *libraries, *shared}):
-            add(str(path), path.read_bytes())
-    return buffer.getvalue()
+    sample = HOME / "share/postgresql.conf.sample"
+    layer = Layer()
+    layer.copy_busybox()
+    layer.copy_libraries([*programs, setpriv])
+    for path in (*programs, *shared):
+        layer.copy(path)
+    layer.copy(setpriv, "/usr/local/bin/setpriv")
+    layer.file("/usr/local/bin/docker-entrypoint.sh", ENTRYPOINT.read_text(), mode=0o755)
+    layer.file(str(sample), sample.read_text() + LISTENING)
+    user = f"postgres:x:{USER_ID}:{USER_ID}::/var/lib/postgresql:/bin/sh"
+    layer.file("/etc/passwd", f"root:x:0:0::/:/bin/sh\n{user}\n")
+    layer.file("/etc/group", f"root:x:0:\npostgres:x:{USER_ID}:\n")
+    layer.folder(DATA, mode=0o1777, owner=USER_ID)
+    layer.folder("/var/run/postgresql", mode=0o3777, owner=USER_ID)
+    layer.folder("/docker-entrypoint-initdb.d")
+    if first_statement:
+        layer.file("/docker-entrypoint-initdb.d/first.sql", first_statement)
+    return layer.close()
 
 
 def client(program: str, address: str, *arguments: str, port: int = PORT) -> list[str]:
@@ -127,8 +135,9 @@ def query(address: str, statement: str, port: int = PORT) -> str | None:
 def numbers_in(engine: Engine, folder: Path) -> set[int]:
     """Recover the database in this folder, and return the numbers of its rows."""
     read = "rm -f $PGDATA/postmaster.pid; echo 'table writes' | postgres --single postgres"
-    run = ("run", "--rm", "--network=none", f"--volume={folder}:{DATA}", IMAGE, "sh", "-c", read)
-    return {int(one) for one in re.findall(r'number = "(\d+)"', engine.docker(*run))}
+    run = ("run", "--rm", "--network=none", "--user=postgres", f"--volume={folder}:{DATA}", IMAGE)
+    rows = engine.docker(*run, "sh", "-c", read)
+    return {int(one) for one in re.findall(r'number = "(\d+)"', rows)}
 
 
 @frozen
