@@ -37,11 +37,12 @@ from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.node_links import NodeLink
+from meshswarm.mesh.node_links import NodeLink, serve_call
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.network import trial
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
@@ -167,6 +168,8 @@ class Agent:
     def _serve(self) -> None:
         serve_logs(self.endpoint, self.runtime_of)
         serve_stats(self.endpoint, self.runtimes.values(), self.data_dir)
+        if self.traffic is not None:
+            serve_call(self.endpoint, trial.METHOD, self.traffic.try_overlay)
         for runtime in self.runtimes.values():
             runtime.board.spec_of = self._spec_of
         self._pipes = PipeServer(self.endpoint, self.runtime_of)

@@ -12,8 +12,11 @@ from meshswarm.features.images import access as images
 from meshswarm.features.standby import access as standby
 from meshswarm.features.volume_backups import access as volume_backups
 from meshswarm.features.volume_transfers import access as volume_transfers
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.network import trial
 
 METHODS: dict[str, NodeMethod] = {
+    trial.METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "trying the overlay")),
     **registry_access.METHODS,
     **autoscale.METHODS,
     **backup.METHODS,

@@ -23,7 +23,7 @@ LOWEST_ROLE = {
         "image.fetch image.put paths.look registry.check "
         "restore.discard restore.put restore.stage standby.read_aside standby.remove_aside"
     ),
-    AccessRole.ADMIN: "image.tidy repository.check repository.open",
+    AccessRole.ADMIN: "image.tidy overlay.try repository.check repository.open",
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "

@@ -13,6 +13,12 @@ from meshswarm.model.service import Service
 from meshswarm.store.versions import WITH_NETWORKS, Behind, behind, is_earlier
 from meshswarm.store.view import View
 
+ENCRYPTING = (
+    "a node encrypts it if its host has `wg` and WireGuard in the kernel (`modprobe wireguard`), "
+    "unless `network.wireguard` is false"
+)
+"""Continues a sentence about traffic that is plain text."""
+
 
 class Transport(Enum):
     """How the traffic of tasks travels between hosts."""

@@ -36,11 +36,16 @@ class Echoes:
 
         A missing answer counts as `weight` misses.
         """
-        pool = outlook.me.wire.pool
-        nodes = {node_address(pool, peer.number): peer.id for peer in outlook.peers.values()}
-        missing = [nodes[address] for address in _unanswered(nodes)]
+        missing = outlook.peers.keys() - answering(outlook)
         self._misses = Counter({node_id: self._misses[node_id] + weight for node_id in missing})
         return frozenset(node_id for node_id in missing if self._misses[node_id] >= MISSES)
+
+
+def answering(outlook: Outlook) -> set[NodeId]:
+    """Ping each other node once, and return those that answer. Blocks; raises `OSError`."""
+    pool = outlook.me.wire.pool
+    nodes = {node_address(pool, peer.number): peer.id for peer in outlook.peers.values()}
+    return {nodes[address] for address in nodes.keys() - _unanswered(nodes)}
 
 
 def _unanswered(addresses: Collection[str]) -> set[str]:

@@ -1,7 +1,7 @@
 """Make one pass over this host's network: devices, rules, names and ports.
 
 The pass changes nothing on a host until the cluster has a network or a published port, or the node
-has a volume set.
+has a volume set, or a client tries the overlay.
 """
 
 import logging
@@ -55,6 +55,8 @@ class HostNetwork:
         self._failure = ""
         self.is_needed = False
         """Whether the node itself has traffic for the overlay."""
+        self.is_on_trial = False
+        """Whether a client is trying the overlay."""
         self.is_connected = False
         """Whether this node has devices and rules in the kernel."""
 
@@ -94,7 +96,7 @@ class HostNetwork:
         outlook = evolve(outlook, containers=insides)
         self._ingresses = ingresses_of(outlook)
         is_needed = self.is_needed or bool(outlook.routes.networks or self._ingresses)
-        self.is_connected = is_wired and is_needed
+        self.is_connected = is_wired and (is_needed or self.is_on_trial)
         if is_doubted:
             self._kernel.doubt()
         self._published = None

@@ -15,7 +15,7 @@ from attrs import evolve
 
 from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.network.containers import Container
-from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence
+from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence, answering
 from meshswarm.agent.network.host_network import HostNetwork
 from meshswarm.agent.network.route_stream import RouteStream
 from meshswarm.agent.network.settings import NetworkSettings
@@ -35,6 +35,7 @@ from meshswarm.network.devices import VXLAN_PORT
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import NodeRoute, Routes
+from meshswarm.network.trial import HOLD_S, Tried
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -86,6 +87,8 @@ class Traffic:
         self._wire = Wire()
         self._problems: tuple[str, ...] = ()
         self._has_left = False
+        self._trials = Calls("network-trial", 1)
+        self._trial_ends_s = 0.0
 
     async def run(self) -> None:
         """Work until cancelled. Traffic then goes on as it was last planned."""
@@ -112,6 +115,21 @@ class Traffic:
         if is_needed != self._host.is_needed:
             self._host.is_needed = is_needed
             self._is_due.set()
+
+    async def try_overlay(self, _: Request) -> Reply:
+        """Join the overlay for `HOLD_S` even if nothing needs it, and ping the other nodes."""
+        self._trial_ends_s = asyncio.get_running_loop().time() + HOLD_S
+        if not self._host.is_connected:
+            await self._next_pass()
+        answered: set[NodeId] = set()
+        problems = list(islice(self._host.problems(), MAX_PROBLEMS))
+        if self._outlook is not None and self._host.is_connected:
+            try:
+                answered = await self._trials.run(answering, self._outlook)
+            except OSError as error:
+                problems.append(f"it cannot ping the other nodes: {error}")
+        tried = Tried(answered=tuple(sorted(answered)), problems=tuple(problems))
+        return Reply(codec.unstructure(tried))
 
     async def leave(self) -> None:
         """Remove all devices and rules, and end the netserver, since the node was removed."""
@@ -245,6 +263,9 @@ class Traffic:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_S):
                     await self._is_due.wait()
+            if (is_on_trial := clock() < self._trial_ends_s) != self._host.is_on_trial:
+                self._host.is_on_trial = is_on_trial
+                self._is_due.set()
             is_doubted = clock() >= repaired_s + REPAIR_S
             is_due = self._is_due.is_set() or is_doubted or self._outlook is None
             self._is_due.clear()

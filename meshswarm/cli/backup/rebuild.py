@@ -83,8 +83,15 @@ class Rebuilder:
             else:
                 script = f"[ ! -e {DATA}/{ORIGIN} ] || cat {DATA}/{ORIGIN}"
                 self._continue(first.shell.run(script, "look for an earlier restore"), first.name)
-            form_cluster(self._options, hosts, job, name, managers, evolve(chosen, state=state))
+            chosen = evolve(chosen, state=state)
+            verdict = form_cluster(self._options, hosts, job, name, managers, chosen)
+        if verdict is None:
+            return
+        # A closed port must not keep the data from coming back.
+        for failure in verdict.failures:
+            say(f"warning: the overlay does not work: {failure}")
         self._fill(named_folder() / f"{name}.toml")
+        verdict.check(f"the cluster {self._name} is back")
 
     def _summary(self) -> str:
         view = self._view

@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 
 from meshswarm.actions.checks.network_warnings import port_warnings
-from meshswarm.actions.checks.overlay_status import Overlay
+from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, listed
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
@@ -13,15 +13,26 @@ from meshswarm.store.view import View, build_view
 
 MANUAL = "meshswarm help networks"
 
+MOST_NAMED = 10
+
 
 def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterator[Finding]:
-    """Yield a warning for each node outside the overlay, and an error for each present problem."""
+    """Yield a warning for each node outside the overlay, and an error for each present problem.
+
+    An overlay without these gets a warning if traffic between its nodes is plain text.
+    """
     overlay = Overlay(build_view(View(), nodes=nodes, networks=networks))
     troubles = [(node, one) for node in nodes for one in overlay.troubles(node)]
     for node, trouble in troubles:
         finding = error if trouble in node.description.wire.problems else warning
         yield finding("overlay", f"{node.name}: {trouble}", node.name, MANUAL)
-    if overlay.wired and not troubles:
+    if troubles or not overlay.wired:
+        return
+    plain = [node.name for node in overlay.wired if not node.description.wire.public_key]
+    if plain and len(overlay.wired) > 1:
+        what = f"the traffic of tasks to and from {listed(plain, most=MOST_NAMED)} is plain text"
+        yield warning("overlay", f"{what}: {ENCRYPTING}", hint=MANUAL)
+    else:
         joined = count(len(overlay.wired), "node")
         yield ok("overlay", f"the overlay has {joined}; its traffic is {overlay.transport.value}")
 

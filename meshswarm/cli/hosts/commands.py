@@ -44,8 +44,8 @@ def create(
 ) -> None:
     """Install meshswarm on hosts over SSH, and make a cluster of them.
 
-    The command checks the hosts and shows its plan first. After a failure, run it again. At its
-    end, commands on this machine use the new cluster.
+    The command checks the hosts and shows its plan first. After a failure, run it again. It ends by
+    trying the overlay between all hosts. Commands on this machine then use the new cluster.
 
     Example: `meshswarm cluster create root@a root@b root@c --docker`
     """
@@ -83,7 +83,8 @@ def add(
 ) -> None:
     """Install meshswarm on a host over SSH, and let it join.
 
-    The command checks the host and shows its plan first. After a failure, run it again.
+    The command checks the host and shows its plan first. After a failure, run it again. It ends by
+    trying the overlay between this host and the others.
 
     Example: `meshswarm node add root@d --docker`
     """

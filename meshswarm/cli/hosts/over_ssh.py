@@ -9,6 +9,7 @@ from attrs import evolve, field, frozen
 from meshswarm.actions.hosts import joining, known, upgrade
 from meshswarm.actions.hosts.health import Health, health_of
 from meshswarm.actions.hosts.host import Ask, Host, Job
+from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
 from meshswarm.cli.contexts import named
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.contexts.files import choose, named_contexts, named_folder
@@ -45,7 +46,10 @@ def create_cluster(
     named.check_name(name)
     job = new_job(chosen.wheels, docker=chosen.docker)
     with opened(destinations, chosen.ssh_config) as hosts:
-        form_cluster(options, hosts, job, name, managers, chosen)
+        verdict = form_cluster(options, hosts, job, name, managers, chosen)
+    if verdict is not None:
+        verdict.check(f"the cluster {name} runs")
+        say(f"The cluster {name} runs, and commands on this machine use it: `meshswarm node ls`")
 
 
 def form_cluster(
@@ -55,8 +59,11 @@ def form_cluster(
     name: str,
     managers: int | None,
     chosen: Choices,
-) -> None:
-    """Do the work of `create_cluster` on hosts that are open."""
+) -> Verdict | None:
+    """Do the work of `create_cluster` on hosts that are open.
+
+    Return the verdict on the overlay, which the caller must check; None after a dry run.
+    """
     file = named_contexts().get(name)
     saved = context_in(file) if file else None
     begun = [saved.cluster.id] if saved else []
@@ -76,7 +83,7 @@ def form_cluster(
         state=chosen.state,
     )
     if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
-        return
+        return None
     joining.begin(entry, job)
     # Only the host that began the cluster has its context, and it may not be named first now.
     context = saved or context_of(decode(CONTEXT, joining.context_line(entry)))
@@ -93,7 +100,21 @@ def form_cluster(
     )
     named.add(name, evolve(context, managers=rows))
     choose(name)
-    say(f"The cluster {name} runs, and commands on this machine use it: `meshswarm node ls`")
+    return _tried(hosts, asking, chosen, with_others=False)
+
+
+def _tried(hosts: Sequence[Host], asking: Ask, chosen: Choices, *, with_others: bool) -> Verdict:
+    """Try the overlay of these hosts, and print all of the verdict but its failures."""
+    own = [host.node.name for host in hosts]
+    if with_others or len(own) > 1:
+        say("try the overlay between the hosts")
+    work = partial(try_overlay, own=own, with_others=with_others, timeout_s=chosen.timeout_s)
+    verdict = asking(work)
+    for warning in verdict.warnings:
+        say(f"warning: {warning}")
+    if verdict.summary:
+        say(verdict.summary)
+    return verdict
 
 
 def add_node(options: Options, destination: str, is_manager: bool, chosen: Choices) -> None:
@@ -114,6 +135,7 @@ def add_node(options: Options, destination: str, is_manager: bool, chosen: Choic
             joining.enter(host, entry.members[host], job, asking)
             _remember(cluster_id, [host], chosen, is_manager=is_manager)
             joining.await_node(host, job, asking, chosen.timeout_s)
+            _tried([host], asking, chosen, with_others=True).check(f"{host.node.name} has joined")
 
 
 def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choices) -> None:

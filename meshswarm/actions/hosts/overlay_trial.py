@@ -1,0 +1,175 @@
+"""Let the nodes ping each other over the overlay, and judge whether it works.
+
+A cluster without services has no overlay devices, so its nodes report no trouble whatever the
+firewalls drop. The trial makes them set their devices up for some seconds.
+"""
+
+import asyncio
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import combinations
+
+from attrs import frozen
+
+from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
+from meshswarm.client import Client
+from meshswarm.errors import MeshswarmError, NotFound, Unavailable
+from meshswarm.formats import codec
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
+from meshswarm.model.node import Node, NodeState
+from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT
+from meshswarm.network.trial import HOLD_S, METHOD, Tried
+from meshswarm.store.view import Table, View
+
+ROUNDS = 12
+"""A pair has failed after this many rounds in which all nodes sent pings. These take longer than
+WireGuard's 5 s between two handshakes, and a slow host makes them longer, not fewer."""
+
+PAUSE_S = 0.5
+"""The time between two rounds."""
+
+CALL_S = 0.8 * HOLD_S
+"""How long a node may take to answer. The others keep their devices meanwhile."""
+
+MOST_NAMED = 10
+
+Answers = Mapping[NodeId, Tried | MeshswarmError]
+Pair = frozenset[NodeId]
+
+
+@frozen(kw_only=True)
+class Verdict:
+    """The result of a trial."""
+
+    summary: str = ""
+    """A sentence about the overlay, if it was tried and works."""
+    warnings: Sequence[str] = ()
+    failures: Sequence[str] = ()
+
+    def check(self, done: str) -> None:
+        """Raise `MeshswarmError` if the overlay does not work. `done` says what has succeeded."""
+        if self.failures:
+            raise MeshswarmError(
+                f"{done}, but the overlay does not work: tasks on these hosts cannot reach others",
+                details=self.failures,
+                hint=f"all hosts need UDP {VXLAN_PORT} and {TUNNEL_PORT} open to each other, also "
+                "in the provider's firewall (`meshswarm help hosts`). Mend that, and run the same "
+                "command again: it repeats the trial",
+            )
+
+
+async def try_overlay(
+    client: Client, own: Collection[str], *, with_others: bool, timeout_s: float
+) -> Verdict:
+    """Try the overlay between the nodes with the names `own`, and `with_others` also between these
+    and the rest of the cluster. `timeout_s` limits the wait for nodes that cannot be asked.
+
+    :raises Unavailable: if no manager leads.
+    """
+    deadline, rounds, crossed = time.monotonic() + timeout_s, 0, set[Pair]()
+    while True:
+        view = await client.read(Table.NODES, Table.NETWORKS)
+        nodes = [one for one in view.sorted_nodes() if with_others or one.name in own]
+        asked = [one.id for one in nodes if len(nodes) > 1 and _can_take_part(one)]
+        async with asyncio.TaskGroup() as group:
+            calls = {one: group.create_task(_ask(client, one), name="try overlay") for one in asked}
+        answers = {node_id: call.result() for node_id, call in calls.items()}
+        for node_id, answer in answers.items():
+            if isinstance(answer, Tried):  # an answer has crossed in both directions
+                crossed |= {frozenset({node_id, other}) for other in answer.answered}
+        verdict = judge(view, nodes, own, answers, crossed)
+        is_complete = not any(isinstance(one, Unavailable) for one in answers.values())
+        rounds += is_complete
+        is_over = rounds >= ROUNDS or (not is_complete and time.monotonic() >= deadline)
+        if is_over or not verdict.failures:
+            return verdict
+        await asyncio.sleep(PAUSE_S)
+
+
+def _can_take_part(node: Node) -> bool:
+    return node.is_wired and node.state is not NodeState.DOWN and not node.restart_ms
+
+
+async def _ask(client: Client, node_id: NodeId) -> Tried | MeshswarmError:
+    try:
+        reply = await (await client.reach(node_id)).call(METHOD, timeout_s=CALL_S)
+    except MeshswarmError as error:
+        return error
+    tried: Tried = codec.structure(reply.body, Tried, lenient=True)
+    return tried
+
+
+def judge(
+    view: View,
+    nodes: Sequence[Node],
+    own: Collection[str],
+    answers: Answers,
+    crossed: Collection[Pair],
+) -> Verdict:
+    """Judge each pair of the nodes that has one of the nodes `own`. Pure.
+
+    `crossed` has the pairs between which a ping was answered.
+    """
+    overlay = Overlay(view)
+    if len(nodes) < 2:
+        obstacles = ((one.name, overlay.obstacle(one)) for one in nodes)
+        return Verdict(warnings=[f"{name} has no overlay: {why}" for name, why in obstacles if why])
+    ready, warnings, failures = [], [], []
+    for node in nodes:
+        answer = answers.get(node.id)
+        if isinstance(answer, Tried):
+            ready.append(node)
+        elif isinstance(answer, NotFound):  # a manager or the node does not know the method
+            why = "that needs a later release on all nodes (`meshswarm cluster upgrade`)"
+            warnings.append(f"the overlay was not tried on {node.name}: {why}")
+        elif answer is not None:
+            failures.append(f"{node.name} cannot be asked to try it: {answer.message}")
+        else:
+            (failures if node.name in own else warnings).append(_left_out(node, overlay))
+    pairs = [(a, b) for a, b in combinations(ready, 2) if a.name in own or b.name in own]
+    silent = [(a, b) for a, b in pairs if frozenset({a.id, b.id}) not in crossed]
+    failures += _about_silence(silent, answers)
+    if failures or not pairs:
+        return Verdict(warnings=warnings, failures=failures)
+    if plain := [one.name for one in ready if not one.description.wire.public_key]:
+        names = listed(plain, most=MOST_NAMED)
+        warnings.append(f"the traffic of tasks to and from {names} is plain text: {ENCRYPTING}")
+    return Verdict(summary=_summary(ready, own, pairs), warnings=warnings)
+
+
+def _left_out(node: Node, overlay: Overlay) -> str:
+    if node.is_wired or node.state is NodeState.DOWN:
+        return f"{node.name} is away, so the overlay was not tried with it"
+    why = overlay.obstacle(node) or "`meshswarm node ls` may say why"
+    return f"{node.name} is not in the overlay: {why}"
+
+
+def _is_encrypted(pair: tuple[Node, Node]) -> bool:
+    return all(one.description.wire.public_key for one in pair)
+
+
+def _about_silence(silent: Sequence[tuple[Node, Node]], answers: Answers) -> Iterator[str]:
+    """Yield the pairs without an answer, and then the problems of their nodes."""
+    for pair in silent[:MOST_NAMED]:
+        ends = " and ".join(f"{one.name} ({one.description.wire.address})" for one in pair)
+        port = f"{TUNNEL_PORT} (WireGuard)" if _is_encrypted(pair) else f"{VXLAN_PORT} (VXLAN)"
+        yield f"no ping is answered between {ends} on UDP {port}"
+    if len(silent) > MOST_NAMED:
+        yield f"{len(silent)} pairs get no answer in all"
+    for node_id, name in {one.id: one.name for pair in silent for one in pair}.items():
+        if isinstance(answer := answers[node_id], Tried):
+            yield from (f"{name}: {problem}" for problem in answer.problems)
+
+
+def _summary(
+    ready: Sequence[Node], own: Collection[str], pairs: Sequence[tuple[Node, Node]]
+) -> str:
+    new = listed([one.name for one in ready if one.name in own], most=MOST_NAMED)
+    others = listed([one.name for one in ready if one.name not in own], most=MOST_NAMED)
+    where = f"from {new} to {others}" if others else f"between {new}"
+    encrypted = [_is_encrypted(pair) for pair in pairs]
+    if all(encrypted):
+        return f"The overlay works {where}, and is encrypted."
+    how = "only partly" if any(encrypted) else "not"
+    return f"The overlay works {where}, but is {how} encrypted."

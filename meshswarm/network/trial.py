@@ -1,0 +1,20 @@
+"""Define the call with which a client lets a node send packets over the overlay."""
+
+from attrs import frozen
+
+from meshswarm.ids import NodeId
+
+METHOD = "overlay.try"
+
+HOLD_S = 10.0
+"""How long a node keeps its devices after the call, so that the other nodes can reach it."""
+
+
+@frozen(kw_only=True)
+class Tried:
+    """The answer to `METHOD`."""
+
+    answered: tuple[NodeId, ...] = ()
+    """The nodes that have answered a ping over the overlay during the call."""
+    problems: tuple[str, ...] = ()
+    """Sentences about what does not work on the node's own host."""

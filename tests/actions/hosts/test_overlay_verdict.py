@@ -1,0 +1,77 @@
+"""The verdict on the overlay follows from the pings that were answered."""
+
+from itertools import combinations
+
+import pytest
+
+from meshswarm.actions.hosts.overlay_trial import Verdict, judge
+from meshswarm.cli.doctor.overlay_checks import check_overlay
+from meshswarm.errors import MeshswarmError, NotFound, Unavailable
+from meshswarm.network.trial import Tried
+from tests.support.wired import KEYED, PLAIN, ROOTLESS, wired
+
+ALL = ("n1", "n2", "n3")
+
+
+def verdict(*wires, own=ALL, silent=(), **answers):
+    """Return the verdict if all pairs but `silent` have answered, and all nodes in the overlay."""
+    view = wired(*wires)
+    nodes = view.sorted_nodes()
+    said = {one.id: answers.get(one.name, Tried()) for one in nodes if one.is_wired}
+    pairs = [(a, b) for a, b in combinations(nodes, 2) if (a.name, b.name) not in silent]
+    return judge(view, nodes, own, said, {frozenset({a.id, b.id}) for a, b in pairs})
+
+
+@pytest.mark.parametrize(
+    ("wires", "end", "plain"),
+    [
+        ((KEYED, KEYED, KEYED), "and is encrypted.", []),
+        ((KEYED, KEYED, PLAIN), "but is only partly encrypted.", ["n3"]),
+        ((KEYED, PLAIN, PLAIN), "but is not encrypted.", ["n2 and n3"]),
+    ],
+)
+def test_the_trial_and_doctor_name_the_hosts_whose_traffic_is_plain_text(wires, end, plain):
+    found = verdict(*wires)
+    found.check("it runs")
+    assert f"The overlay works between n1, n2 and n3, {end}" == found.summary
+    wanted = [f"the traffic of tasks to and from {names} is plain text" for names in plain]
+    assert wanted == [one.partition(":")[0] for one in found.warnings]
+    (finding,) = check_overlay(wired(*wires).sorted_nodes(), ())
+    assert found.warnings == ([finding.what] if finding.level.value == "warning" else [])
+
+
+def test_each_silent_pair_is_named_with_its_own_port_and_the_problems_of_its_nodes():
+    broken = Tried(problems=("it cannot load its rules",))
+    found = verdict(KEYED, KEYED, PLAIN, silent=[("n1", "n2"), ("n2", "n3")], n3=broken)
+    with pytest.raises(MeshswarmError, match="it runs, but the overlay does not work") as raised:
+        found.check("it runs")
+    assert (
+        "no ping is answered between n1 (192.0.2.1) and n2 (192.0.2.1) on UDP 4748 (WireGuard)",
+        "no ping is answered between n2 (192.0.2.1) and n3 (192.0.2.1) on UDP 4747 (VXLAN)",
+        "n3: it cannot load its rules",
+    ) == raised.value.details
+    assert ("", 1) == (found.summary, raised.value.exit_code)
+
+
+def test_a_new_host_outside_the_overlay_is_a_failure_unless_it_is_alone():
+    assert [f"n2 is not in the overlay: {ROOTLESS.obstacle}"] == verdict(KEYED, ROOTLESS).failures
+    assert Verdict(warnings=[f"n1 has no overlay: {ROOTLESS.obstacle}"]) == verdict(ROOTLESS)
+    assert Verdict(warnings=[]) == verdict(PLAIN)
+
+
+def test_an_added_host_is_not_blamed_for_the_troubles_of_the_others():
+    found = verdict(KEYED, KEYED, ROOTLESS, KEYED, own=["n4"], silent=[("n1", "n2")])
+    assert "The overlay works from n4 to n1 and n2, and is encrypted." == found.summary
+    assert [f"n3 is not in the overlay: {ROOTLESS.obstacle}"] == found.warnings
+
+
+def test_a_node_that_cannot_be_asked_is_never_said_to_work():
+    found = verdict(KEYED, KEYED, n2=Unavailable("no session"))
+    assert ("", ["n2 cannot be asked to try it: no session"]) == (found.summary, found.failures)
+
+
+def test_a_host_can_be_added_to_a_cluster_whose_release_has_no_trial():
+    unknown = NotFound("agents do not answer `overlay.try`")
+    found = verdict(KEYED, KEYED, own=["n2"], silent=[("n1", "n2")], n1=unknown, n2=unknown)
+    assert ("", []) == (found.summary, found.failures)
+    assert "the overlay was not tried on n2" in found.warnings[1]
