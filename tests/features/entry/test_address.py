@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from attrs import evolve
 from meshswarm.agent.network import programs
 from meshswarm.agent.runtimes import procfs
 from meshswarm.features.entry.agent.address import AddressKeeper
+from meshswarm.features.entry.agent.keepalived import shell
 from meshswarm.features.entry.decide.address import after_call, next_move
 from meshswarm.features.entry.decide.keepalived import Duty, configuration, devices_in, duty_of
 from meshswarm.ids import NodeId
@@ -92,6 +94,12 @@ def test_adverts_use_the_cluster_s_network_and_the_address_its_own() -> None:
     assert "unicast_src_ip 192.0.2.1 check_unicast_src unicast_peer { 192.0.2.2 }" in words
     assert f"virtual_ipaddress {{ {ADDRESS}/32 dev eth1 }}" in words
     assert "unicast" not in configuration(evolve(DUTY, peers=()), "c", DEVICES)
+
+
+def test_no_folder_of_the_check_s_shell_is_a_link() -> None:
+    (named,) = re.findall(r'script "(\S+)', configuration(DUTY, "c", DEVICES, shell()))
+    assert [] == [folder for folder in Path(named).parents if folder.is_symlink()]
+    assert Path(named).samefile("/bin/sh")
 
 
 def test_adverts_name_a_stand_in_for_an_ipv6_address() -> None:

@@ -14,7 +14,7 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.settings import AgentIdentity
-from meshswarm.features.entry.agent.keepalived import TAKE_OVER_S, Keepalived
+from meshswarm.features.entry.agent.keepalived import TAKE_OVER_S, Keepalived, shell
 from meshswarm.features.entry.decide import keepalived as decide
 from meshswarm.features.entry.decide.address import DRAINED
 from meshswarm.features.entry.decide.keepalived import Duty
@@ -151,7 +151,7 @@ class AddressKeeper:
             else:
                 if self._problem or not self._devices or duty != self._saved[0]:
                     self._survey()
-                text = decide.configuration(duty, self._me.cluster_id, self._devices)
+                text = decide.configuration(duty, self._me.cluster_id, self._devices, shell())
                 _, device = decide.devices_for(duty, self._devices)
                 self._keepalived.keep(decide.alone(duty.address), device, text)
                 if obstacle or self._misses is not None or not duty.entry_port:

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 import signal
 import time
 from contextlib import suppress
@@ -26,7 +27,7 @@ TAKE_OVER_S = 2.5
 """How long the peers need to take the address from a holder that no longer serves."""
 
 RETRY_S = 5.0
-"""The least time between two starts."""
+"""The least time between two starts, and between two looks at the log."""
 
 _APPEND = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
@@ -34,6 +35,14 @@ _CHECK = 'read end <"$FOLDER/serves" && read now rest </proc/uptime && test "${n
 
 _GUARD = 'trap : TERM; "$@"; "$IP" address del "$ADDRESS" dev "$DEVICE" 2>/dev/null'
 """Runs keepalived, and then removes the address, which a killed keepalived would leave behind."""
+
+_TURNED_OFF = re.compile(r"Disabling track script.*")
+"""keepalived runs on without a check whose program it distrusts, and says so only in its log."""
+
+
+def shell() -> str:
+    """Return the shell for the check. Since 2.3, keepalived refuses a folder that is a link."""
+    return f"{os.path.realpath('/bin')}/sh"
 
 
 class Keepalived:
@@ -46,19 +55,23 @@ class Keepalived:
         self._place = self.folder / "place"
         """Has the address and the device for which keepalived was started last."""
         self._retry_at_s, self._failure = 0.0, ""
+        self._read_at_s = 0.0
         self._end_s: int | None = None
 
     def keep(self, address: str, device: str, text: str) -> None:
         """Let keepalived run with this configuration.
 
-        :raises OSError: if it cannot start, and after an early end until a start has lasted.
+        :raises OSError: if it cannot start, after an early end until a start has lasted, and while
+            it runs without its check.
         """
         noted, place = self._directory.noted(), f"{address}@{device}"
         is_early = time.monotonic() < self._retry_at_s
         if noted is not None and noted[1] == place and noted[0].is_alive:
-            self._failure = self._failure if is_early else ""
-            self._directory.trim_log()
-            if self._file.read_text() != text and (process := self._process(noted[0])):
+            lacks_check = not is_early and self._read_log()
+            is_stale = lacks_check or self._file.read_text() != text
+            if is_stale and (process := self._process(noted[0])):
+                if lacks_check:  # only a new complaint shall count
+                    os.truncate(self._directory.log, 0)
                 replace_file(self._file, text.encode())
                 procfs.send(process, signal.SIGHUP)
         elif noted is not None and noted[1] == place and is_early:
@@ -69,6 +82,18 @@ class Keepalived:
             self._start(address, device, text)
         if self._failure:
             raise OSError(self._failure)
+
+    def _read_log(self) -> bool:
+        """Take the failure from the log if a look is due. Return whether this look found one."""
+        if time.monotonic() < self._read_at_s:
+            return False
+        self._read_at_s, self._failure = time.monotonic() + RETRY_S, ""
+        file = self._directory.log
+        with suppress(FileNotFoundError):
+            if said := _TURNED_OFF.search(file.read_text(errors="replace")):
+                self._failure = f"keepalived ignores this node's health ({said[0]}): see {file}"
+        self._directory.trim_log()
+        return bool(self._failure)
 
     def _start(self, address: str, device: str, text: str) -> None:
         program, place = programs.find("keepalived"), f"{address}@{device}"
@@ -127,6 +152,9 @@ class Keepalived:
         command = [*_scope(), "/bin/sh", "-c", _GUARD, "guard", program, "--vrrp", "--dont-fork"]
         command += ["--log-console", "--no-syslog", f"--use-file={self._file}"]
         command += [f"--pid={self.folder}/main.pid", f"--vrrp_pid={self.folder}/vrrp.pid"]
+        # Otherwise it claims /run/bfd.pid at its start, which the host's own keepalived may hold.
+        if "--no_bfd" in programs.run("/bin/sh", "-c", '"$0" --help 2>&1; true', program):
+            command.append("--no_bfd")
         variables = {"CHECK": _CHECK, "FOLDER": str(self.folder), "IP": programs.find("ip") or "ip"}
         return os.posix_spawnp(
             command[0],

@@ -107,11 +107,14 @@ def devices_for(duty: Duty, devices: Mapping[str, str]) -> tuple[str, str]:
     return devices[own], devices[shared]
 
 
-def configuration(duty: Duty, cluster_id: str, devices: Mapping[str, str]) -> str:
+def configuration(
+    duty: Duty, cluster_id: str, devices: Mapping[str, str], shell: str = "/usr/bin/sh"
+) -> str:
     """Return keepalived's file. Raises `ValueError`.
 
-    It has only numbers, parsed addresses and checked names of devices. The check and its paths come
-    from the environment. Two clusters may get one router id, but each hears only its own peers.
+    It has only numbers, parsed addresses, checked names of devices and the shell. The check and its
+    paths come from the environment. Two clusters may get one router id, but each hears only its own
+    peers.
     """
     own, shared = devices_for(duty, devices)
     peers = "".join(f"    {IPv4Address(one)}\n" for one in duty.peers)
@@ -133,7 +136,7 @@ def configuration(duty: Duty, cluster_id: str, devices: Mapping[str, str]) -> st
   enable_script_security
 }}
 vrrp_script serves {{
-  script "/bin/sh -c 'eval $CHECK'"
+  script "{shell} -c 'eval $CHECK'"
   interval 1
   timeout 10
   weight 100
