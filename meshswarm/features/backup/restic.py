@@ -43,14 +43,21 @@ PIECE_BYTES = 256 << 10
 QUOTED = 300
 
 INCOMPLETE = 3
-"""restic's exit code for a snapshot that lacks files which it could not read."""
+"""The exit code of `backup` for a snapshot that lacks files which restic could not read."""
+
+HOW_TO_INSTALL = (
+    "unpack the release binary from https://github.com/restic/restic/releases to "
+    "/usr/local/bin/restic, and make it executable"
+)
 
 _PASSED_ON = re.compile(r"PATH|HOME|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
 _RETRY = re.compile(r"(.*) returned error, retrying after [^:]*: (.*)")
 _VANISHED = re.compile(r"no such file or directory$", re.IGNORECASE)
 _UNEXPLAINED = re.compile(r"error at (.*): it cannot be read")
 _REFUSED = re.compile(r"access key id|request signature|access denied", re.IGNORECASE)
-_ABSENT = re.compile(r"does not exist|no such file|NoSuchBucket", re.IGNORECASE)
+_ABSENT = re.compile(
+    r"does not exist|no such file|NoSuchBucket|b2_download_file_by_name: 404", re.IGNORECASE
+)
 _DAMAGE = re.compile(
     r"ciphertext verification|invalid data returned|wrong data returned|not found in (index|repo)"
     r"|StreamPack|Unknown blob|Unexpected content|Load\(<data/.*(EOF|not exist|no such file)"
@@ -86,7 +93,7 @@ class Restic:
         """Return restic's version. Raises `Conflict` if it is missing or too old."""
         found = re.match(rb"restic (\d+)\.(\d+)", await self.output("version"))
         if found is None or (version := (int(found[1]), int(found[2]))) < OLDEST:
-            raise Conflict("restic is older than 0.14", hint="install a newer release of restic")
+            raise Conflict("restic is older than 0.14", hint=HOW_TO_INSTALL)
         return version
 
     @asynccontextmanager
@@ -100,8 +107,8 @@ class Restic:
         with ExitStack() as files:
             errors, failure = _Errors(cwd or Path("/")), None
             ssh_log = files.enter_context(in_memory(b""))  # restic can lose ssh's last words
-            arguments = (*self._options(files, ssh_log), *arguments)
-            process = await self._start(arguments, cwd, PIPE if has_input else DEVNULL)
+            words = (*self._options(files, ssh_log), *arguments)
+            process = await self._start(words, cwd, PIPE if has_input else DEVNULL)
             try:
                 async with asyncio.TaskGroup() as group:
                     reading = group.create_task(errors.follow(process), name="restic's errors")
@@ -119,14 +126,16 @@ class Restic:
                 await _stop(process)
         if failure is not None:
             raise failure
-        if process.returncode not in (0, None if errors.has_unread else INCOMPLETE):
+        may_lack_files = arguments[0] == "backup" and not errors.has_unread
+        if process.returncode not in (0, INCOMPLETE if may_lack_files else 0):
             raise errors.failure(shown(self.repository.url), process.returncode)
 
     async def _start(
         self, arguments: tuple[str, ...], cwd: Path | None, stdin: int
     ) -> asyncio.subprocess.Process:
         if (program := shutil.which("restic")) is None:
-            raise Conflict("the program restic is missing", hint="install the package restic there")
+            hint = f"install the package restic there, or {HOW_TO_INSTALL}"
+            raise Conflict("the program restic is missing", hint=hint)
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             return await asyncio.create_subprocess_exec(

@@ -7,7 +7,7 @@ from meshswarm.actions.backups.restoring import described, planned
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.backup.decide import orders
 from meshswarm.features.backup.decide.restores import plan_drills
-from meshswarm.features.backup.decide.snapshots import Snapshot, judged, tidying
+from meshswarm.features.backup.decide.snapshots import Snapshot, Tidying, achieved, judged, tidying
 from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, RestorePhase
 from meshswarm.model.network import NetworkMode, Port
@@ -121,6 +121,17 @@ def test_only_own_snapshots_of_known_backups_are_removed_and_lost_ones_are_noted
     assert (work.snapshots, len(work.lost)) == (("interrupted",), 2)
     world.do(commands.ForgetBackups(lost=work.lost))
     assert backups.backup_of(world.view, "db") is None
+
+
+def test_a_backup_stays_listed_until_all_its_snapshots_are_gone():
+    world = World()
+    first = world.back_up()
+    data, state = world.snapshots
+    work = Tidying(backups=(first,), snapshots=(data.id, state.id), lost=())
+    assert achieved(world.view, work, []) == work
+    assert achieved(world.view, work, [data, state]) == Tidying(backups=(), snapshots=(), lost=())
+    half = Tidying(backups=(), snapshots=(data.id,), lost=(data.id[:8],))
+    assert achieved(world.view, work, [state]) == half
 
 
 def test_a_backup_is_due_once_after_an_outage_and_old_after_two_missed_times():

@@ -13,6 +13,7 @@ import sys
 from base64 import b64encode
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -27,11 +28,15 @@ from meshswarm.features.backup import restic as program
 from meshswarm.features.backup.agent.fetching import Fetcher
 from meshswarm.features.backup.agent.saving import Saver
 from meshswarm.features.backup.decide.addresses import login_in
-from meshswarm.features.backup.decide.snapshots import MARK
+from meshswarm.features.backup.decide.snapshots import MARK, tags_for
+from meshswarm.features.backup.leader.backups import _Run
 from meshswarm.features.backup.restic import Restic
-from meshswarm.model.backup import Part, PartKind, Restore
+from meshswarm.model.backup import Keep, Part, PartKind, Restore
 from meshswarm.model.backup_messages import Repository, SaveOrder
 from meshswarm.model.volume_transfer import aside_name, staged_name
+from meshswarm.store.lookups.backups import backup_under_way, find_plan
+from meshswarm.store.topics.backups import BeginBackup, EndBackup, RecordPart
+from tests.features.backup.test_decisions import World
 from tests.support.dev import eventually
 from tools.rig import s3
 
@@ -161,13 +166,47 @@ async def test_an_empty_folder_a_file_and_a_link_come_back(restic, data, make):
 @as_root
 async def test_an_unreadable_file_fails_the_part(restic, data, tmp_path, monkeypatch):
     limited = "setpriv --bounding-set=-dac_override,-dac_read_search"
-    (tmp_path / "restic").write_text(f'#!/bin/sh\nexec {limited} {shutil.which("restic")} "$@"')
-    (tmp_path / "restic").chmod(0o700)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    stand_in(tmp_path, monkeypatch, f'exec {limited} {shutil.which("restic")} "$@"')
     (data / "file").chmod(0)
     failure = (await save(restic, data)).failure
     assert "data/file" in failure
     assert failure.lower().endswith("permission denied")
+
+
+@as_root
+async def test_a_backup_that_the_storage_keeps_stays_listed_and_is_named(
+    restic, store, data, tmp_path, monkeypatch
+):
+    world = World(keep=Keep(last=1, daily=0, weekly=0, monthly=0))
+
+    async def propose(command):
+        world.do(command)
+
+    async def tidy():
+        session = SimpleNamespace(
+            view=world.view,
+            credentials=SimpleNamespace(repository=restic.repository),
+            folder=restic.folder,
+            pruning=asyncio.Lock(),
+            propose=propose,
+        )
+        return await _Run(session, row).tidy()
+
+    for _ in range(2):
+        world.now_ms += 1_000
+        world.do(BeginBackup())
+        row = backup_under_way(world.view)
+        part = await repository.save_path(restic, PART, tags_for(find_plan(world.view), row), data)
+        world.do(RecordPart(backup=row.id, part=part))
+        world.do(EndBackup(id=row.id))
+    limited = "setpriv --bounding-set=-dac_override"
+    stand_in(tmp_path, monkeypatch, f'exec {limited} {shutil.which("restic")} "$@"')
+    (store / "snapshots").chmod(0o500)
+    assert "permission denied" in await tidy()
+    assert len(world.view.backups) == 2
+    (store / "snapshots").chmod(0o700)
+    assert (await tidy(), list(world.view.backups)) == ("", [row.id])
+    assert [one.backup for one in await repository.snapshots(restic)] == [row.id]
 
 
 @pytest.mark.long
@@ -196,6 +235,35 @@ async def test_a_wrong_passphrase_and_a_wrong_folder_are_named(restic, tmp_path)
     with pytest.raises(NotFound, match="no repository"):
         await repository.identify(changed(restic, url=str(tmp_path / "absent")))
     assert not (tmp_path / "absent").exists()
+
+
+def stand_in(folder, monkeypatch, script):
+    (folder / "restic").write_text(f"#!/bin/sh\n{script}")
+    (folder / "restic").chmod(0o700)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+
+
+async def test_an_empty_bucket_of_b2_has_no_repository(restic, tmp_path, monkeypatch):
+    said = (
+        "Fatal: unable to open config file: Stat: b2_download_file_by_name: 404: "  # 0.14 to 0.16
+    )
+    stand_in(tmp_path, monkeypatch, f"echo '{said}' >&2; exit 1")
+    with pytest.raises(NotFound, match="no repository"):
+        await restic.read("cat", "config")
+
+
+async def test_only_a_backup_may_end_as_incomplete(restic, tmp_path, monkeypatch):
+    stand_in(tmp_path, monkeypatch, "exit 3")
+    assert await restic.output("backup", "file") == b""
+    with pytest.raises(Conflict, match="code 3"):
+        await restic.output("forget", "5eed")
+
+
+async def test_an_old_restic_is_refused_with_a_way_out(restic, tmp_path, monkeypatch):
+    stand_in(tmp_path, monkeypatch, "echo restic 0.12.1 compiled with go1.18.1 on linux/amd64")
+    with pytest.raises(Conflict, match=r"older than 0\.14") as refused:
+        await repository.identify(restic)
+    assert "/releases to /usr/local/bin/restic" in refused.value.hint
 
 
 @pytest.mark.parametrize("url", ["s3:http://127.0.0.1/b", "azure:b:/", "b2:b"])

@@ -129,6 +129,23 @@ def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
     )
 
 
+def achieved(view: View, work: Tidying, listed: Sequence[Snapshot]) -> Tidying:
+    """Return the part of the work that is done, by the repository's list after `forget`.
+
+    A backup stays listed while one of its snapshots remains, so that the next tidying tries again.
+    Its other snapshots count as lost.
+    """
+    present = {_short(one.id) for one in listed}
+    wanted = set(work.snapshots)
+    stuck = {one.backup for one in listed if one.id in wanted}.intersection(work.backups)
+    named = {part.snapshot for key in stuck for part in view.backups[key].parts} - {""}
+    return Tidying(
+        backups=tuple(key for key in work.backups if key not in stuck),
+        snapshots=tuple(one for one in work.snapshots if _short(one) not in present),
+        lost=(*work.lost, *sorted(one for one in named if _short(one) not in present)),
+    )
+
+
 def _short(snapshot_id: str) -> str:
     """Return the beginning of an id, which is all that `restic backup` 0.14 reports."""
     return snapshot_id[:8]

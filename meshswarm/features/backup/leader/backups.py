@@ -14,7 +14,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.backup import repository
 from meshswarm.features.backup.decide import orders
-from meshswarm.features.backup.decide.snapshots import judged, tags_for, tidying
+from meshswarm.features.backup.decide.snapshots import achieved, judged, tags_for, tidying
 from meshswarm.features.backup.file import BackupWriter
 from meshswarm.features.backup.keys import Secret
 from meshswarm.features.backup.leader.key_process import derive_keys
@@ -195,20 +195,37 @@ class _Run:
                 listed = await repository.snapshots(restic)
                 if restores_under_way(session.view):
                     return ""  # the next backup tidies up
-                work = await asyncio.to_thread(tidying, session.view, listed)
+                view, complaint = session.view, ""
+                work = done = await asyncio.to_thread(tidying, view, listed)
                 if work.snapshots:
                     await self._unlock()
-                for at in range(0, len(work.snapshots), FORGET_AT_ONCE):
-                    await restic.output("forget", *work.snapshots[at : at + FORGET_AT_ONCE])
-                if work.backups or work.lost:
-                    await session.propose(ForgetBackups(ids=work.backups, lost=work.lost))
-                if work.snapshots:
+                    complaint = await self._forget(work.snapshots)
+                    done = achieved(view, work, await repository.snapshots(restic))
+                if done.backups or done.lost:
+                    await session.propose(ForgetBackups(ids=done.backups, lost=done.lost))
+                if done.snapshots:
                     await restic.output("prune", "--quiet")
         except Unavailable:
             raise
         except MeshswarmError as error:
             return error.sentence
+        if done.snapshots != work.snapshots:
+            return complaint or "restic has not deleted their snapshots, and gives no reason"
         return ""
+
+    async def _forget(self, snapshots: Sequence[str]) -> str:
+        """Ask restic to delete these snapshots, and return its complaint.
+
+        restic 0.17 and 0.18 exit with 0 even if the storage refuses, so only a new list tells.
+        """
+        complaint = ""
+        for at in range(0, len(snapshots), FORGET_AT_ONCE):
+            try:
+                await self._restic.output("forget", *snapshots[at : at + FORGET_AT_ONCE])
+            except Conflict as error:
+                return error.sentence
+            complaint = complaint or self._restic.last_words
+        return complaint
 
 
 def _part(kind: PartKind) -> Part:
