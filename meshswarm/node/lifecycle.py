@@ -122,7 +122,8 @@ def run(settings: Settings) -> int:
 
 
 def _prepare_process() -> None:
-    """Keep the node running when its terminal closes, and allow many connections."""
+    """Keep the node running when its terminal closes, allow many connections, and set `HOME`."""
+    systemd.supply_home()
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)

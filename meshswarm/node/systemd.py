@@ -1,7 +1,16 @@
-"""Report the state of the service to systemd (sd_notify(3)). Without systemd nothing happens."""
+"""Fit the node into systemd, and report its state (sd_notify(3)). It also runs without systemd."""
 
 import os
+import pwd
 import socket
+from contextlib import suppress
+
+
+def supply_home() -> None:
+    """Set `HOME` for the programs that the node starts. A unit without `User=` gets none."""
+    if not os.environ.get("HOME"):
+        with suppress(KeyError):  # in a container, the user may have no entry
+            os.environ["HOME"] = pwd.getpwuid(os.geteuid()).pw_dir
 
 
 def logs_to_journal() -> bool:

@@ -1,11 +1,15 @@
 """The node learns from the init system whether its host shuts down, and fits into its unit."""
 
 import os
+import pwd
+import resource
+import signal
 from pathlib import Path
 
 import pytest
 
 from meshswarm.cli.configs.commands import example_text
+from meshswarm.cluster.outbound import command
 from meshswarm.node import lifecycle, shutdown, systemd
 from meshswarm.settings import LivenessSection
 
@@ -70,3 +74,17 @@ def test_the_time_is_left_to_the_journal_only_if_stderr_leads_there(
     assert systemd.logs_to_journal()
     monkeypatch.setenv("JOURNAL_STREAM", f"{stderr.st_dev}:{stderr.st_ino + 1}")
     assert not systemd.logs_to_journal()
+
+
+@pytest.mark.parametrize("given", [None, "/srv/ops"])
+async def test_an_admin_s_command_has_a_home_though_the_unit_sets_none(
+    monkeypatch: pytest.MonkeyPatch, given: str | None
+) -> None:
+    monkeypatch.setenv("HOME", given or "")
+    if given is None:
+        monkeypatch.delenv("HOME")
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
+    lifecycle._prepare_process()
+    assert "" == await command.run(["printenv", "HOME"], b"", output=(printed := bytearray()))
+    assert (given or pwd.getpwuid(os.geteuid()).pw_dir) == printed.decode().strip()
