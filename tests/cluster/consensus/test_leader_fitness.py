@@ -174,30 +174,30 @@ async def test_a_leader_short_of_room_hands_over_to_one_that_has_some(tmp_path: 
         await _propose(leader, "where there is room")
 
 
+async def _refusal(manager: Manager) -> str:
+    """Return why a write is refused for lack of room. A busy host may lack a leader meanwhile."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with pytest.raises(Unavailable) as refused:
+                await _propose(manager, "refused")
+            if isinstance(refused.value, NoRoom):
+                return refused.value.message
+
+
 async def test_where_no_disk_has_room_the_leader_stays_and_refuses_writes(
-    tmp_path: Path,
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with _led(tmp_path, evolve(FAST, proposal_timeout_s=0.5)) as (cluster, leader, others):
-        del leader, others
-        manager_nodes = [member.manager_node for member in cluster.members if member.manager_node]
-        for manager_node in manager_nodes:
-            manager_node._journal.disk._ask_free_bytes = lambda _: -1
-        await until(
-            lambda: not any(manager_node._heard._with_room for manager_node in manager_nodes)
-        )
-        # Before that was known it may have been handed over, and may be under way still.
-        await until(lambda: all(s.driver.core.status().transferee is None for s in manager_nodes))
-        reported = ""
-        async with asyncio.timeout(PATIENCE_S):
-            while (
-                "nearly full" not in reported
-            ):  # or there is no leader just then: the host is busy
-                with pytest.raises(Unavailable) as refused:
-                    await _propose(await cluster.leads(), "refused")
-                reported = refused.value.message
+    async with _led(tmp_path) as (cluster, _, _):
+        nodes = [member.manager_node for member in cluster.members if member.manager_node]
+        # Before its first report, a manager counts as full although it has room.
+        await until(lambda: all(len(node._heard._with_room) == 2 for node in nodes))
+        for node in nodes:
+            node._journal.disk._ask_free_bytes = lambda _: -1
+        await until(lambda: not any(node._heard._with_room for node in nodes))
+        caplog.clear()  # until now, another manager may have seemed to have room
         for member in cluster.members:
-            with pytest.raises(NoRoom):
-                await _propose(member, "refused by a follower's leader, too")
+            reported = await _refusal(member)
+        assert "handing leadership over" not in caplog.text
         assert re.match(r"manager n[123] takes no writes: its disk is nearly full: ", reported)
         assert f"are free in {tmp_path}/n" in reported
         assert reported.endswith(" MiB are needed")
