@@ -12,13 +12,14 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.support.seeds import sampled
 from tools.run import PINS, ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DECLARED = [Requirement(text) for text in PROJECT["dependencies"]]
 SOURCES = sorted((ROOT / "meshswarm").rglob("*.py"))
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.14", "3.13", "3.12", "3.11")
 GLIBC = ("2014", *(f"_2_{minor}" for minor in range(17, 29)))
 """The tags of wheels that work with glibc 2.28, as in RHEL 8."""
 SYSTEMS = {
@@ -96,9 +97,9 @@ def test_the_lowest_versions_load_every_module_and_run_a_cluster(tmp_path: Path)
         meshswarm("dev", "stop", "--data-dir", cluster)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("python", PYTHONS)
-@pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.slow
+@pytest.mark.parametrize("python", sampled(PYTHONS))
+@pytest.mark.parametrize("system", sampled(list(SYSTEMS)))
 def test_compiled_packages_have_wheels(system: str, python: str, tmp_path: Path) -> None:
     pins = [line for line in PINS.read_text().splitlines() if not line.startswith("#")]
     compiled = [

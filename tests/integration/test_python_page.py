@@ -124,7 +124,6 @@ def test_wrong_input_raises_plain_errors_and_leaves_the_connection_usable(cluste
     assert [] == list(cluster.logs("web", since=datetime.now(UTC) + timedelta(hours=1)))
 
 
-@pytest.mark.long
 def test_a_second_stack_needs_full_names_and_keeps_its_new_secret(cluster):
     services = {"web": SERVICE | {"secrets": ["word"]}}
     file = {"services": services, "secrets": {"word": {"file": "word"}}}

@@ -91,7 +91,6 @@ def test_no_write_is_lost_and_no_task_restarts(tmp_path: Path, version: str) -> 
         eventually(lambda: "meshswarm node join" in dev.run("cluster", "token", "create"))
 
 
-@pytest.mark.long
 def test_beside_managers_of_release_0_3_root_has_access_and_a_shutdown_is_a_restart(
     tmp_path: Path,
 ) -> None:

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.restic_keys import use_cheap_key
+from tests.support.seeds import sampled
 from tools.rig.fleet import fleet
 
 pytestmark = pytest.mark.engines
@@ -86,6 +88,7 @@ def site():
         made.inside("files", "echo one > /path/note; touch /cache/warm")
         (passphrase := hosts.folder / "passphrase").write_text("correct horse\n")
         made.must("enable", str(made.repository), f"--passphrase-file={passphrase}", "--keep=1")
+        use_cheap_key(made.repository, "correct horse")
         made.must("enable", "--schedule=off", "--drill=off")
         made.first_tasks = made.task("db"), made.task("files")
         made.must("run")
@@ -134,7 +137,6 @@ def test_a_drill_starts_the_services_aside_and_leaves_nothing(site):
     assert state() == before
 
 
-@pytest.mark.long
 def test_an_emptied_volume_pushes_no_good_backup_out(site):
     saved, (good,) = site.inside("files", LOOK), site.dev.rows("backup", "ls")
     site.inside("files", "rm /data/big")
@@ -148,7 +150,6 @@ def test_an_emptied_volume_pushes_no_good_backup_out(site):
     site.must("run")
 
 
-@pytest.mark.long
 def test_a_damaged_pack_fails_restore_and_drill_and_harms_nothing(site):
     pack = max(site.repository.glob("data/*/*"), key=lambda one: one.stat().st_size)
     sound, before = pack.read_bytes(), (site.task("files"), site.volumes("a"))
@@ -160,7 +161,6 @@ def test_a_damaged_pack_fails_restore_and_drill_and_harms_nothing(site):
     pack.write_bytes(sound)
 
 
-@pytest.mark.long
 def test_a_volume_with_a_standby_is_read_from_a_snapshot(site):
     count = "trap exit TERM; while :; do date > /data/clock; sleep 0.05; done"
     service = f"{{image: {IMAGE}, command: [sh, -c, '{count}'], volumes: ['%s:/data']%s}}"
@@ -182,8 +182,7 @@ def test_a_volume_with_a_standby_is_read_from_a_snapshot(site):
     site.dev.run("stack", "rm", "s")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("victim", ["a", "b"])
+@pytest.mark.parametrize("victim", sampled(["a", "b"]))
 def test_backup_and_restore_outlive_a_killed_node_or_leader(site, victim):
     def status():
         return site.dev.rows("backup", "status")

@@ -178,7 +178,6 @@ def test_a_present_base_is_used_unless_the_build_pulls(hosts, tmp_path, monkeypa
         registry.stop()
 
 
-@pytest.mark.long
 def test_commits_are_built_with_a_limited_key_until_the_node_dies(hosts, tmp_path, monkeypatch):
     line = Dev(hosts.folder).run("client", "add", "commits", "--role=deploy", "--stack=app")
     (context := tmp_path / "key").write_text(line)

@@ -22,9 +22,7 @@ from tools.rig.rig import SUBNET
 
 pytestmark = [
     pytest.mark.engines,
-    pytest.mark.skipif(
-        not shutil.which("keepalived") and "CI" not in os.environ, reason="needs keepalived"
-    ),
+    pytest.mark.skipif(not shutil.which("keepalived"), reason="needs keepalived"),
 ]
 
 log = logging.getLogger(__name__)
@@ -149,7 +147,6 @@ def test_the_address_survives_a_restart_a_drain_a_kill_and_power_cuts(hosts: Fle
     eventually(lambda: holders(hosts) == [holder])
 
 
-@pytest.mark.long
 @pytest.mark.traefik
 def test_a_node_that_cannot_serve_or_goes_hands_the_entry_over(hosts_with_traefik: Fleet) -> None:
     hosts, dev = hosts_with_traefik, Dev(hosts_with_traefik.folder)

@@ -13,7 +13,7 @@ from tests.support.images import put
 from tests.support.shop_hosts import PATIENT, Shop, view
 from tools.rig.fleet import fleet
 
-pytestmark = [pytest.mark.engines, pytest.mark.long]
+pytestmark = pytest.mark.engines
 
 WEB = {
     "image": "app:1",

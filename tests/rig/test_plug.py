@@ -15,6 +15,7 @@ import pytest
 
 from meshswarm.model.volume_set import LEASE_S, CopyState, TakeoverKind
 from tests.support.dev import eventually
+from tests.support.seeds import sampled
 from tools.rig import postgres
 from tools.rig.database import NAMES, VOLUME, Database, database_hosts, more_writes, next_server
 from tools.rig.postgres import Write, Writer
@@ -56,16 +57,19 @@ def faults(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def deployed(faults: Path) -> Iterator[Database]:
     if obstacle := postgres.install():
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(obstacle)
+        pytest.skip(obstacle)
     with database_hosts({"PATH": f"{faults}:{os.environ['PATH']}"}) as database:
         database.deploy()
         yield database
 
 
 @pytest.fixture
-def db(deployed: Database) -> Database:
+def db(deployed: Database) -> Iterator[Database]:
+    """The tests strike both hosts in turn, and none may lose the rows of an earlier test."""
     deployed.power_on()
-    return deployed
+    before = deployed.rows()
+    yield deployed
+    assert before <= deployed.rows()
 
 
 @contextmanager
@@ -136,26 +140,29 @@ def rows_aside(db: Database, host: str, folder: Path) -> set[int]:
 # --- power cuts -----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("leads", [True, pytest.param(False, marks=pytest.mark.long)])
-def test_the_standby_takes_over_after_a_power_cut(db: Database, leads: bool) -> None:
-    primary, standby, third = db.protected()
-    db.elect(primary if leads else third)
-    before = db.rows()
-    with db.writer(third).writing() as writer:
-        safe = db.copied(more_writes(writer))
-        db.cut_power(primary)
-        next_server(writer, safe)
-        more_writes(writer)
-    lost, later = missing(db, writer)
-    check_loss(lost, safe, stated_loss_s(db))
+@pytest.mark.parametrize("turns", sampled([1, 3]))
+def test_the_standby_takes_over_after_a_power_cut(db: Database, turns: int) -> None:
+    """In every other turn, the host that loses its power also leads the cluster."""
+    limits: list[tuple[Write, float]] = []
+    with db.writer(*NAMES).writing() as writer:
+        for turn in range(turns):
+            db.power_on()
+            primary, standby, third = db.protected()
+            db.elect(third if turn % 2 else primary)
+            safe = db.copied(more_writes(writer))
+            db.cut_power(primary)
+            next_server(writer, safe)
+            more_writes(writer)
+            limits.append((safe, stated_loss_s(db)))
+    *lost, later = missing(db, writer)
+    for gone, (safe, stated_s) in zip(lost, limits, strict=True):
+        check_loss(gone, safe, stated_s)
     assert ([], [standby]) == (later, runs_on(db))
-    assert before <= db.rows()
     assert f"{standby} has taken {VOLUME} over from {primary}, with a loss" in db.cli.run(
         "events", "--since", "10m"
     )
 
 
-@pytest.mark.long
 def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -> None:
     primary, standby, _ = db.protected()
     db.elect(standby)
@@ -169,25 +176,7 @@ def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -
     assert [[]] == missing(db, writer)
 
 
-@pytest.mark.long
-def test_the_data_survives_power_cuts_of_both_hosts_in_turn(db: Database) -> None:
-    turns: list[tuple[Write, float]] = []
-    with db.writer(*NAMES).writing() as writer:
-        for _ in range(2):
-            primary, _, _ = db.protected()
-            safe = db.copied(more_writes(writer))
-            db.cut_power(primary)
-            next_server(writer, safe)
-            turns.append((safe, stated_loss_s(db)))
-            db.power_on()
-    *lost, later = missing(db, writer)
-    for gone, (safe, stated_s) in zip(lost, turns, strict=True):
-        check_loss(gone, safe, stated_s)
-    assert [] == later
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("dark_s", [0, 0.7 * LEASE_S])
+@pytest.mark.parametrize("dark_s", sampled([0.7 * LEASE_S, 0]))
 def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s: float) -> None:
     primary, _, third = db.protected()
     with db.writer(third).writing() as writer:
@@ -207,9 +196,7 @@ def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s:
 # --- a primary that lives on ----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "cut", ["all", *(pytest.param(one, marks=pytest.mark.long) for one in ("inbound", "tcp"))]
-)
+@pytest.mark.parametrize("cut", sampled(["all", "inbound", "tcp"]))
 def test_two_sides_of_a_partition_never_confirm_at_once(
     db: Database, cut: str, tmp_path: Path
 ) -> None:
@@ -240,7 +227,6 @@ def test_two_sides_of_a_partition_never_confirm_at_once(
     assert {one.number for one in lost} <= rows_aside(db, primary, tmp_path)
 
 
-@pytest.mark.long
 def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database) -> None:
     primary, standby, third = db.protected()
     with db.writer(primary).writing() as inside, db.writer(third).writing() as outside:
@@ -257,8 +243,7 @@ def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database)
     assert ([], [standby]) == (later, runs_on(db))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("event", ["restart", "kill", "blip", "election"])
+@pytest.mark.parametrize("event", sampled(["kill", "restart", "blip", "election"]))
 def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
     primary, _, third = db.protected()
     db.elect(primary)
@@ -281,45 +266,33 @@ def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
 # --- streams that break ---------------------------------------------------------------------------
 
 
-@pytest.mark.long
-def test_a_send_that_is_killed_halfway_leaves_a_whole_copy(db: Database, faults: Path) -> None:
+@pytest.mark.parametrize("last", sampled(["stall", "garble", "shorten"]))
+def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: str) -> None:
+    """Copying goes on after each kind of fault. The power goes during the `last` one."""
+
     @contextmanager
-    def halfway() -> Iterator[None]:
-        (faults / "struck").unlink(missing_ok=True)
-        with fault(faults, "stall"):
-            eventually((faults / "struck").exists)
+    def broken(kind: str) -> Iterator[None]:
+        (struck := faults / "struck").unlink(missing_ok=True)
+        with fault(faults, kind):
+            eventually(struck.exists if kind == "stall" else is_refused)
             yield
+
+    def is_refused() -> bool:
+        return bool(db.row().standbys[0].obstacle)
 
     primary, standby, third = db.protected()
     with db.writer(third).writing() as writer:
-        safe = db.copied(more_writes(writer))
-        for host in (standby, primary):
-            with halfway():
-                db.hosts.kill_node(host)
-            db.hosts.start_node(host)
-            safe = db.copied(more_writes(writer))
-        with halfway():
-            db.cut_power(primary)
-        next_server(writer, safe)
-    lost, later = missing(db, writer)
-    check_loss(lost, safe, stated_loss_s(db))
-    assert (True, []) == (bool(lost), later)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("damage", ["garble", "shorten"])
-def test_a_damaged_stream_never_becomes_a_copy(db: Database, faults: Path, damage: str) -> None:
-    primary, _, third = db.protected()
-    with db.writer(third).writing() as writer:
-        more_writes(writer)
-        with fault(faults, damage):
-            eventually(lambda: bool(db.row().standbys[0].obstacle))
-        safe = db.copied(more_writes(writer))
-        eventually(lambda: [(CopyState.WHOLE, "")] == states(db))
-        with fault(faults, damage):
-            watch_for(3)
+        db.copied(more_writes(writer))
+        for kind, victim in ("stall", standby), ("stall", primary), ("garble", ""), ("shorten", ""):
+            with broken(kind):
+                if victim:
+                    db.hosts.kill_node(victim)
+            if victim:
+                db.hosts.start_node(victim)
+            safe = db.copied(more_writes(writer, 1))
+            eventually(lambda: [(CopyState.WHOLE, "")] == states(db))
+        with broken(last):
             unsent = more_writes(writer)
-            eventually(lambda: bool(db.row().standbys[0].obstacle))
             db.cut_power(primary)
         next_server(writer, safe)
     lost, later = missing(db, writer)
@@ -334,10 +307,7 @@ def states(db: Database) -> list[tuple[CopyState, str]]:
 # --- planned moves, and the way back --------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "way",
-    ["shutdown", *(pytest.param(one, marks=pytest.mark.long) for one in ("drain", "move"))],
-)
+@pytest.mark.parametrize("way", sampled(["shutdown", "drain", "move"]))
 def test_a_planned_move_loses_nothing(db: Database, faults: Path, way: str) -> None:
     primary, standby, third = db.protected()
     with db.writer(third).writing() as writer:
@@ -359,7 +329,6 @@ def test_a_planned_move_loses_nothing(db: Database, faults: Path, way: str) -> N
     assert TakeoverKind.PLANNED is db.row().last_switch.kind
 
 
-@pytest.mark.long
 def test_a_snapshot_is_a_way_back_also_after_a_takeover(db: Database, tmp_path: Path) -> None:
     primary, standby, third = db.protected()
     with db.writer(third).writing() as writer:

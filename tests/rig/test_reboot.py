@@ -85,15 +85,6 @@ def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
     assert "gets no answer" not in listed
 
 
-@pytest.mark.long
-def test_the_leader_reboots_with_a_replica_on_each_host(hosts: Fleet, dev: Dev) -> None:
-    dev.deploy(web(3, more=PUBLISHED + CHECKED + CALLERS))
-    host = leader(dev)
-    reboot_among_visitors(hosts, dev, host)
-    assert [host != one.host for one in hosts.running(SERVICE)] == 3 * [True]
-    assert "shutting down" in dev.run("events", "--since", "10m")
-
-
 @pytest.mark.parametrize(
     "check",
     [pytest.param(CHECKED, id="checked"), pytest.param("", id="unchecked", marks=pytest.mark.long)],
@@ -106,43 +97,41 @@ def test_a_single_replica_serves_until_its_slow_successor_does(
     reboot_among_visitors(hosts, dev, before.host)
 
 
-@pytest.mark.long
-def test_global_tasks_leave_the_traffic_and_data_stays(hosts: Fleet, dev: Dev) -> None:
-    db = f"""
-  db: {{image: {IMAGE}, command: sleep 1000, stop_signal: SIGKILL, volumes: ["data:/data"]}}
+def test_the_leader_reboots_and_replicas_move_while_global_tasks_and_data_stay(
+    hosts: Fleet, dev: Dev
+) -> None:
+    idle = f"image: {IMAGE}, command: sleep 1000, stop_signal: SIGKILL, network_mode: none"
+    others = f"""
+  spread: {{{idle}, deploy: {{replicas: 3}}}}
+  db: {{{idle}, volumes: ["data:/data"]}}
 volumes: {{data: }}
 """
-    dev.deploy(
-        web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global") + CALLERS + db
-    )
-    [before] = hosts.running("t_db")
-    reboot_among_visitors(hosts, dev, before.host)
-    eventually(lambda: [one.host for one in hosts.running("t_db")] == [before.host])
+    everywhere = web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global")
+    dev.deploy(everywhere + CALLERS + others)
+    [host] = [one.host for one in hosts.running("t_db")]
+    if leader(dev) != host:
+        dev.run("cluster", "elect", host)
+    assert host in [one.host for one in hosts.running("t_spread")]
+    reboot_among_visitors(hosts, dev, host)
+    assert [host != one.host for one in hosts.running("t_spread")] == 3 * [True]
+    assert "shutting down" in dev.run("events", "--since", "10m")
+    eventually(lambda: [one.host for one in hosts.running("t_db")] == [host])
     eventually(lambda: len(hosts.running(SERVICE)) == len(NAMES))
 
 
-@pytest.mark.long
-def test_all_hosts_shut_down_together(hosts: Fleet, dev: Dev) -> None:
+def test_hosts_shut_down_together_and_without_a_majority(hosts: Fleet, dev: Dev) -> None:
     dev.deploy(web(3, more=PUBLISHED + CHECKED))
-    began_s = time.monotonic()
     with ThreadPoolExecutor() as threads:
         assert [0, 0, 0] == list(threads.map(hosts.stop_node, NAMES))
-    log.info("stop=%.1fs", time.monotonic() - began_s)
     for name in NAMES:
         hosts.crash(name)
     hosts.boot(*NAMES)
     eventually(lambda: states(dev) == ALL_READY and len(hosts.running(SERVICE)) == len(NAMES))
     assert not any(row["shutting_down"] for row in dev.rows("node", "ls"))
 
-
-@pytest.mark.long
-def test_a_host_goes_down_without_a_majority(hosts: Fleet, dev: Dev) -> None:
-    dev.deploy(web(3, more=PUBLISHED + CHECKED))
     for name in NAMES[1:]:
         hosts.kill_node(name)
-    began_s = time.monotonic()
     assert hosts.stop_node(NAMES[0]) == 0
-    log.info("stop=%.1fs", time.monotonic() - began_s)
     for name in NAMES:
         hosts.start_node(name)
     eventually(lambda: states(dev) == ALL_READY)

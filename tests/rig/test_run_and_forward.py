@@ -20,7 +20,7 @@ from tools.rig.answerer import ask
 from tools.rig.fleet import fleet
 from tools.rig.traffic import service
 
-pytestmark = [pytest.mark.engines, pytest.mark.long]
+pytestmark = pytest.mark.engines
 
 SERVERS = "echo hello > /tmp/index.html; httpd -p 80 -h /tmp; "
 

@@ -130,7 +130,7 @@ class GitServer:
         if scheme == "git":
             words = ["git", "daemon", "--inetd", "--export-all", f"--base-path={self.folder}"]
         elif scheme == "ssh":
-            words = [*_sshd(self.folder), "-ie", "-f/dev/null", f"-h{self.folder}/host_key"]
+            words = [*sshd_command(self.folder), "-ie", "-f/dev/null", f"-h{self.folder}/host_key"]
             words += [f"-oAuthorizedKeysFile={self.folder}/authorized_keys", "-oStrictModes=no"]
             words += ["-oAcceptEnv=GIT_PROTOCOL", f"-oSetEnv=HOME={self.folder}"]
             words += ["-oKexAlgorithms=curve25519-sha256", "-oPasswordAuthentication=no"]
@@ -209,14 +209,14 @@ class _Http(BaseHTTPRequestHandler):
         pass
 
 
-def _sshd(folder):
+def sshd_command(folder):
     """Return the command of this machine's sshd, or else of Debian's unpacked package."""
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)
     if program := shutil.which("sshd") or shutil.which("/usr/sbin/sshd"):
         return [program]
     if os.geteuid() != 0 or not shutil.which("apt-get"):
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs the package openssh-server")
+        pytest.skip("needs the package openssh-server")
     with Path(f"{UNPACKED}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         unpack_packages()

@@ -1,8 +1,10 @@
-"""Seeds of which CI runs a sample, and `python3 tools/run.py test --long` the others."""
+"""Cases of which CI runs a sample, and `python3 tools/run.py test --long` the others."""
+
+from collections.abc import Sequence
 
 import pytest
 
 
-def sampled(seeds: range, *, in_ci: int) -> list[object]:
-    """Return the seeds as parameters of a test; all but the first `in_ci` are marked `long`."""
-    return [*seeds[:in_ci], *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds[in_ci:])]
+def sampled(cases: Sequence[object], *, in_ci: int = 1) -> list[object]:
+    """Return the cases as parameters of a test; all but the first `in_ci` are marked `long`."""
+    return [*cases[:in_ci], *(pytest.param(case, marks=pytest.mark.long) for case in cases[in_ci:])]

@@ -2,23 +2,18 @@
 
 import asyncio
 import getpass
-import hashlib
-import json
 import os
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-from base64 import b64encode
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-from cryptography.hazmat.primitives.poly1305 import Poly1305
 
 from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import VolumeData
@@ -38,6 +33,8 @@ from meshswarm.store.lookups.backups import backup_under_way, find_plan
 from meshswarm.store.topics.backups import BeginBackup, EndBackup, RecordPart
 from tests.features.backup.test_decisions import World
 from tests.support.dev import eventually
+from tests.support.git_server import sshd_command
+from tests.support.restic_keys import use_cheap_key
 from tools.rig import s3
 
 pytestmark = [
@@ -50,26 +47,12 @@ PART = Part(kind=PartKind.DATA, name="data", node="n1")
 LOGIN = {"AWS_ACCESS_KEY_ID": "someone", "AWS_SECRET_ACCESS_KEY": "something"}
 
 
-def cheap_key(master: bytes) -> bytes:
-    """Return a key file that opens at once. restic's own take half a second for each command."""
-    salt, nonce = os.urandom(64), os.urandom(16)
-    key = hashlib.scrypt(b"secret", salt=salt, n=2, r=1, p=1)
-    sealed = Cipher(algorithms.AES(key[:32]), modes.CTR(nonce)).encryptor().update(master)
-    pad = Cipher(algorithms.AES(key[32:48]), modes.CTR(nonce)).encryptor().update(bytes(16))
-    data = nonce + sealed + Poly1305.generate_tag(key[48:] + pad, sealed)
-    texts = {"salt": b64encode(salt).decode(), "data": b64encode(data).decode()}
-    return json.dumps({"kdf": "scrypt", "N": 2, "r": 1, "p": 1, **texts}).encode()
-
-
 @pytest.fixture(scope="module")
 def empty_repository(tmp_path_factory):
     root = tmp_path_factory.mktemp("restic")
     restic = Restic(Repository(url=str(root / "store"), password=b"secret"), root)
     asyncio.run(restic.output("init"))
-    key = cheap_key(asyncio.run(restic.output("--quiet", "--no-lock", "cat", "masterkey")))
-    [file] = (root / "store/keys").iterdir()
-    file.unlink()
-    file.with_name(hashlib.sha256(key).hexdigest()).write_bytes(key)
+    use_cheap_key(root / "store", "secret")
     return root / "store"
 
 
@@ -209,7 +192,6 @@ async def test_a_backup_that_the_storage_keeps_stays_listed_and_is_named(
     assert [one.backup for one in await repository.snapshots(restic)] == [row.id]
 
 
-@pytest.mark.long
 async def test_vanishing_files_only_mark_the_part(restic, data):
     async with asyncio.TaskGroup() as group:
         saving, number = group.create_task(save(restic, data), name="save"), 0
@@ -272,7 +254,6 @@ def test_half_a_login_is_refused(url):
         login_in(url, {"AWS_ACCESS_KEY_ID": "a", "AZURE_ACCOUNT_NAME": "a", "B2_ACCOUNT_ID": "a"})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_drill", [False, True])
 @pytest.mark.parametrize("harm", ["zeroed", "cut", "missing"])
 async def test_a_damaged_pack_stages_nothing(restic, store, data, harm, is_drill):
@@ -324,7 +305,6 @@ asyncio.run(save_stream(restic, Part(kind=PartKind.DATA, name="a"), [MARK], "a",
 """
 
 
-@pytest.mark.long
 def test_a_killed_node_leaves_neither_a_lock_nor_half_a_snapshot(restic, store):
     argv = [sys.executable, "-c", KILLED_IN_A_STREAM, store, restic.folder]
     node = subprocess.run(argv, stdout=subprocess.PIPE)
@@ -350,7 +330,6 @@ async def test_a_lock_stays_until_its_holder_is_dead(restic):
     assert await repository.locks(restic) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("hangs", [False, True])
 async def test_a_server_that_is_down_or_hangs_is_given_up(restic, data, monkeypatch, hangs):
     monkeypatch.setattr(repository, "ANSWER_S", 2)
@@ -367,9 +346,9 @@ async def test_a_server_that_is_down_or_hangs_is_given_up(restic, data, monkeypa
         assert "no answer" in failure or "refused" in failure
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not s3.PROGRAM.exists(), reason="needs SeaweedFS")
 async def test_s3_tells_a_wrong_login_from_an_absent_bucket(restic, data):
+    if obstacle := s3.install():
+        pytest.skip(obstacle)
     with s3.server() as server:
         restic = changed(restic, url=server.repository("shop"), variables=server.login)
         with pytest.raises(NotFound, match="no repository"):
@@ -389,7 +368,6 @@ def new_key(file):
 @contextmanager
 def sshd(host_key, port):
     new_key(host_key)
-    Path("/run/sshd").mkdir(exist_ok=True)
     options = (
         f"-oListenAddress=127.0.0.1:{port}",
         f"-oAuthorizedKeysFile={host_key.parent}/user.pub",
@@ -397,7 +375,7 @@ def sshd(host_key, port):
         "-oStrictModes=no",
         "-oSubsystem=sftp internal-sftp",
     )
-    argv = [shutil.which("sshd"), "-De", "-f/dev/null", f"-h{host_key}", *options]
+    argv = [*sshd_command(host_key.parent), "-De", "-f/dev/null", f"-h{host_key}", *options]
     with subprocess.Popen(argv) as server:
         try:
             eventually(Path(f"{host_key}.pid").exists)
@@ -407,8 +385,6 @@ def sshd(host_key, port):
 
 
 @as_root
-@pytest.mark.long
-@pytest.mark.skipif(not shutil.which("sshd"), reason="needs sshd")
 async def test_sftp_checks_both_keys(restic, store, data, tmp_path, small_disk):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
