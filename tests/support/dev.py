@@ -96,11 +96,16 @@ def dev_cluster(directory: Path, *arguments: str) -> Iterator[Dev]:
 
 
 def eventually(holds: Callable[[], bool]) -> None:
-    """Return once it holds; fail after `PATIENCE_S`."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Return once it holds; fail after `PATIENCE_S`.
+
+    A look often runs a command, and takes processor time from the cluster that it waits for. So
+    the pause grows with the time waited.
+    """
+    began_s = time.monotonic()
     while not holds():
-        assert time.monotonic() < deadline, "it did not come true in time"
-        time.sleep(0.1)
+        waited_s = time.monotonic() - began_s
+        assert waited_s < PATIENCE_S, "it did not come true in time"
+        time.sleep(min(0.05 + waited_s / 10, 0.5))
 
 
 def until_serving(dev: Dev, **counts: Container[int]) -> None:
