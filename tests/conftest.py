@@ -10,9 +10,9 @@ from typing import Any
 
 import hypothesis
 import pytest
-from xdist.scheduler import LoadScopeScheduling
 
-from tests.support import browser, docker_engine, forked, http_entry, leaks, rig
+from tests.support import browser, docker_engine, forked, gate, http_entry, leaks, record, rig
+from tests.support.by_hosts import ByHosts, put_longest_first
 
 GC_THRESHOLD = (50_000, 20, 100)
 """As in the command line. With Python's own 700, the collector runs all the time."""
@@ -31,6 +31,15 @@ hypothesis.settings.register_profile(
     "long", hypothesis.settings.get_profile("ci"), max_examples=300
 )
 hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "dev")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--record", metavar="FILE", help="Write times and failed tests to this file.")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(gate)
+    record.register(config)
 
 
 def pytest_collection_finish() -> None:
@@ -71,17 +80,12 @@ def chromium() -> Iterator[str]:
         yield address
 
 
-class ByHosts(LoadScopeScheduling):
-    """Runs each file with hosts of its own, and the tests of the dashboard, beside all other tests.
-    Those share this machine's engine or compare its network, and run one after the other."""
-
-    def _split_scope(self, nodeid: str) -> str:
-        file = nodeid.partition("::")[0]
-        if file.startswith("tests/api/dashboard/"):
-            return "browser"
-        has_hosts = file.startswith(("tests/rig/", "tests/chaos/"))
-        compares = file in ("tests/rig/test_engine.py", "tests/chaos/test_rig.py")
-        return file if has_hosts and not compares else "this machine"
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Put long files first. Servers bring their own Debian, so `test --hosts` leaves them out."""
+    if os.environ.get("RIG_SUITE"):
+        config.hook.pytest_deselected(items=[i for i in items if i.get_closest_marker("servers")])
+        items[:] = [item for item in items if not item.get_closest_marker("servers")]
+    put_longest_first(items)
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -1,6 +1,7 @@
-"""`tools/run.py` installs what a job needs, repeats a few failed tests, and hides no fault."""
+"""`tools/run.py` installs what a job needs. tests/test_suite.py has the runs of tests."""
 
 import os
+import subprocess
 import sys
 import tomllib
 from importlib.metadata import requires
@@ -10,48 +11,6 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tools import run
-
-ONCE = """
-import pathlib
-def test_once():
-    first = pathlib.Path("first")
-    if not first.exists():
-        first.touch()
-        assert False
-"""
-ALWAYS = "def test_always(): assert False\n"
-MANY = "import pytest\n@pytest.mark.parametrize('n', range(4))\n" + ONCE.strip().replace(
-    "import pathlib\ndef test_once()", "def test_many(n)"
-).replace("pathlib", "__import__('pathlib')").replace('"first"', "f'{n}'")
-CRASH = "import os\ndef test_crash(): os._exit(1)\n"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("source", "code", "end"),
-    [
-        ("def test_well(): pass\n", 0, None),
-        (ONCE, 0, "run: failed first, passed alone: test_it.py::test_once"),
-        (ONCE + ALWAYS, 1, "run: exit code 1 from python -m pytest"),
-        (MANY, 1, "run: exit code 1 from python -m pytest"),
-        ("nonsense\n", 1, "run: exit code 1 from python -m pytest"),
-        (CRASH, 3, "run: exit code 3 from python -m pytest"),
-    ],
-    ids=["well", "once", "always", "many", "not-collected", "crash"],
-)
-def test_a_few_tests_that_failed_may_pass_alone(tmp_path, monkeypatch, source, code, end):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(run, "PYTHON", sys.executable)
-    monkeypatch.setattr(run, "LAST_FAILED", tmp_path / ".pytest_cache/v/cache/lastfailed")
-    monkeypatch.setattr(run, "FAILED", [])
-    (tmp_path / "test_it.py").write_text(source)
-    (tmp_path / "pytest.ini").write_text("[pytest]\n")
-    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
-    monkeypatch.setenv("PYTHONPATH", str(run.ROOT))
-    assert code == run.run_part(("-m", "pytest", "-p", "tests.conftest"), "-n", "1")()
-    assert (end is None) == (not run.FAILED)
-    assert all(line.startswith("run: ") for line in run.FAILED)
-    assert end is None or run.FAILED[0].startswith(end)
 
 
 def test_the_demo_avoids_a_taken_port_unless_the_user_chose_it(
@@ -114,3 +73,23 @@ def test_the_tools_are_installed_by_the_first_job_that_is_not_the_demo(tmp_path,
     assert [str(run.PINS), "--no-build-isolation"] == installed
     assert [0, 0, 0] == [run.main([job]) for job in ("check", "check", "demo")]
     assert [str(run.DEV_PINS)] == installed[2:]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["--enable-shared", "--enable-optimizations"])
+def test_a_python_without_optimizations_leaves_the_venv_to_the_systems(
+    tmp_path, monkeypatch, options
+):
+    system = tmp_path / "system"
+    system.write_text(f'#!/bin/sh\necho "$*" >> {tmp_path}/calls; exec {sys.executable} "$@"')
+    system.chmod(0o755)
+    monkeypatch.setattr(run, "SYSTEM_PYTHON", system)
+    monkeypatch.setattr(run, "VENV", tmp_path / "venv")
+    monkeypatch.setattr(run, "PYTHON", tmp_path / "venv/bin/python")
+    run.venv.create(run.VENV)
+    with monkeypatch.context() as patch:
+        patch.setattr(run.sysconfig, "get_config_var", {"CONFIG_ARGS": options}.get)
+        run.use_optimized_python()
+    assert (options == "--enable-shared") == (tmp_path / "calls").exists()
+    prefix = subprocess.check_output([run.PYTHON, "-c", "import sys; print(sys.prefix)"], text=True)
+    assert str(run.VENV) == prefix.strip()

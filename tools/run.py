@@ -9,21 +9,21 @@ Needs nothing but the standard library, and reads on older Pythons far enough to
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import shlex
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
-import threading
+import sysconfig
+import time
 import venv
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 CALLED_IN = Path.cwd()
+BEGAN_S = time.monotonic()
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
 PINS = ROOT / "tools" / "requirements.txt"
@@ -31,47 +31,9 @@ DEV_PINS = ROOT / "tools" / "dev-requirements.txt"
 FUZZ_PINS = ROOT / "tools" / "fuzz-requirements.txt"
 STAMP = VENV / "meshswarm-stamp"
 DEV_STAMP = VENV / "meshswarm-dev-stamp"
+SYSTEM_PYTHON = Path("/usr/bin/python{}.{}".format(*sys.version_info))
 OLDEST_PYTHON = (3, 11)
 DEMO_PORTS = {"DEMO_PORT": 8080, "DEMO_SOLVER_PORT": 8090}
-
-SEED_SAMPLE = (
-    ("-m", "tools.sim", "--world", "ideal", "--seeds", "1..10"),
-    ("-m", "tools.sim", "--seeds", "1..10"),
-    ("-m", "tools.sim", "--world", "standby", "--ms", "40000", "--seeds", "1..12"),
-)
-"""The simulated runs of CI. `sim --minutes N` looks for new seeds."""
-
-ALONE = "docker or chaos or engines or traefik or browser"
-"""The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
-
-COMPUTING = tuple(
-    f"tests/{name}" for name in ("sim", "forecast", "control", "raft", "store", "fuzz")
-)
-"""The tests that only compute. They take the processor time that the other tests leave."""
-
-QUICK = f"not ({ALONE} or slow or long)"
-
-CORES = os.cpu_count() or 1
-
-SPREAD = ("--dist", "worksteal")
-"""Has a test process that is done take tests from the others."""
-
-WITH_ENGINE = ("tools/with_engine.py", PYTHON, "-m", "pytest")
-
-LEFT_OUT = """\
-left out: slow tests, and those that need root or a container engine. To run them as CI does:
-    sudo python3 tools/run.py test --all"""
-
-LAST_FAILED = ROOT / ".pytest_cache" / "v" / "cache" / "lastfailed"
-
-LAST_FAILED_BESIDE = ROOT / ".pytest_cache" / "beside" / "v" / "cache" / "lastfailed"
-"""The same for the tests that run beside the others."""
-
-TESTS_FAILED = 1
-"""pytest's exit code if tests failed. An interrupted or crashed run has another one."""
-
-MOST_REPEATED = 3
-"""The number of failed tests that run once more, alone. More of them are a fault."""
 
 FAILED: list[str] = []
 """What failed on the way, to be told once more at the very end."""
@@ -85,7 +47,7 @@ def main(arguments: Sequence[str]) -> int:
         print(usage(), file=sys.stderr)
         return 0 if name in ("-h", "--help", "help") else complain(f"no job `{name}`")
     os.chdir(ROOT)
-    prepare()
+    prepare(prefers_speed=job is not install)
     if job in (demo, install):
         compile_sources("meshswarm")
     else:
@@ -148,65 +110,20 @@ def is_free(port: int) -> bool:
 def test(arguments: Sequence[str]) -> int:
     """Run checks and quick tests; or `--all`, `--long`, `--hosts`, `--vm`, or pytest's words."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each test process compiles all tests anew
-    if list(arguments) == ["--all"]:
-        return test_all()
-    if list(arguments) == ["--long"]:
-        return test_long()
-    if arguments and arguments[0] == "--vm":
+    if not arguments or list(arguments) in (["--all"], ["--long"]):
+        return run_suite(*arguments)
+    if arguments[0] == "--vm":
         return run("-m", "tools.rig.vm", *arguments[1:])
-    if arguments and arguments[0] == "--hosts":
-        return run("-m", "tools.rig.newest", *arguments[1:])
-    if arguments:
-        return run("-m", "pytest", *arguments)
-    code = worst(check(()), run("-m", "pytest", "-n", str(CORES), *SPREAD, "-m", QUICK))
-    print(LEFT_OUT, file=sys.stderr)
-    return code
-
-
-def test_all() -> int:
-    """Run everything that CI demands. No test may be skipped for want of an engine or of root."""
-    os.environ["CI"] = "true"
-    LAST_FAILED.unlink(missing_ok=True)
-    LAST_FAILED_BESIDE.unlink(missing_ok=True)
-    here = ("-m", f"not ({ALONE} or long)")
-    own_cache = ("-o", f"cache_dir={LAST_FAILED_BESIDE.parents[2]}")
-    computing = begin(
-        ("-m", "pytest", "-n", str(CORES), *SPREAD, *own_cache, *here, *COMPUTING), *SEED_SAMPLE
-    )
-    checked = check(())
-    # One process more than cores: the slow tests mostly wait.
-    processes = ("-n", str(CORES + 1))
-    others = (f"--ignore={folder}" for folder in COMPUTING)
-    most = run_part(("-m", "pytest"), *processes, *SPREAD, *others, *here)
-    by_hosts = ("-n", "3", "--dist", "loadscope")  # see `ByHosts` in tests/conftest.py
-    alone = run_part(WITH_ENGINE, *by_hosts, "-m", f"({ALONE}) and not long")
-    computed = computing()
-    return worst(checked, most(), alone(), computed, name_failed_tests())
-
-
-def test_long() -> int:
-    """Run the soaks, one after the other: all seeds, more examples, chaos, and 50,000 tasks."""
-    os.environ["CI"] = "true"
-    examples = ("--hypothesis-profile", "long", "-m", "long or hypothesis")
-    return worst(
-        run(*WITH_ENGINE, "-n", str(CORES), *SPREAD, *examples),
-        sim(("--world", "ideal", "--seeds", "1..100")),
-        sim(("--seeds", "1..120")),
-        sim(("--world", "standby", "--ms", "40000", "--seeds", "1..1000")),
-        chaos(("--minutes", "10")),
-        bench(("many_tasks", "--only", "placed", "--size", "50000")),
-    )
+    if arguments[0] == "--hosts":
+        os.environ["CI"] = "true"  # no test may be skipped
+        return run("-m", "tools.suite.programs") or run("-m", "tools.rig.newest", *arguments[1:])
+    return run("-m", "pytest", *arguments)
 
 
 def check(arguments: Sequence[str]) -> int:
     """Format, lint, types and layering; all four, whatever the first one finds."""
     refuse_arguments("check", arguments)
-    return worst(
-        run("-m", "ruff", "format", "--check", "--quiet", "--diff"),
-        run("-m", "ruff", "check", "--quiet"),
-        run("-m", "mypy"),
-        run(VENV / "bin" / "lint-imports"),
-    )
+    return run_suite("--checks")
 
 
 def fix(arguments: Sequence[str]) -> int:
@@ -307,65 +224,11 @@ def run(*arguments: str | Path) -> int:
     return code
 
 
-def begin(*commands: Sequence[str]) -> Callable[[], int]:
-    """As `run`, one after the other, beside what follows and with the least priority. Call what it
-    gives to await the end, see the output and have the first exit code that is not 0, if any."""
-    codes: list[int] = []
-    out = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it is closed with the process
-
-    def run_all() -> None:
-        for arguments in commands:
-            print(f"run: python {shlex.join(arguments)}", file=out, flush=True)
-            command = ["nice", "-n", "19", str(PYTHON), *arguments]
-            code = subprocess.run(command, check=False, stdout=out, stderr=subprocess.STDOUT)
-            codes.append(code.returncode)
-            if codes[-1] != 0:
-                FAILED.append(f"run: exit code {codes[-1]} from python {shlex.join(arguments)}")
-
-    thread = threading.Thread(target=run_all, name="beside")
-    thread.start()
-
-    def end() -> int:
-        thread.join()
-        out.seek(0)
-        print(out.read(), file=sys.stderr)
-        return worst(*codes)
-
-    return end
-
-
-def run_part(pytest: Sequence[str | Path], *arguments: str) -> Callable[[], int]:
-    """Run a part of the tests. Call what it returns when nothing else runs: it runs a few failed
-    tests once more, and returns the exit code. So a busy machine is told from a fault."""
-    before = failed_tests()
-    code = run(*pytest, *arguments)
-    failed = sorted(failed_tests() - before)
-    are_tests = all("::" in test for test in failed)  # not files that could not be collected
-
-    def end() -> int:
-        if code != TESTS_FAILED or not are_tests or not 1 <= len(failed) <= MOST_REPEATED:
-            return code
-        if run(*pytest, *failed) != 0:
-            return code
-        FAILED[:] = [line for line in FAILED if line != first]
-        FAILED.extend(f"run: failed first, passed alone: {test}" for test in failed)
-        return 0
-
-    first = FAILED[-1] if code != 0 else ""
-    return end
-
-
-def failed_tests(remembered: Path | None = None) -> set[str]:
-    """Return the tests that failed when they last ran, as pytest remembers them."""
-    file = remembered or LAST_FAILED
-    return set(json.loads(file.read_text())) if file.exists() else set()
-
-
-def name_failed_tests() -> int:
-    """Have the tests that failed named at the very end, where nothing scrolls them away."""
-    failed = failed_tests() | failed_tests(LAST_FAILED_BESIDE)
-    FAILED.extend(f"run: failed {test}" for test in sorted(failed))
-    return 0
+def run_suite(*arguments: str) -> int:
+    """Run `tools/suite`, which tells its own failures and also reports the time spent so far."""
+    prepared = f"--prepared-s={time.monotonic() - BEGAN_S:.1f}"
+    command = [str(PYTHON), "-m", "tools.suite", prepared, *arguments]
+    return subprocess.run(command, check=False).returncode
 
 
 def worst(*codes: int) -> int:
@@ -390,7 +253,7 @@ def complain(message: str, hint: str = "") -> int:
 # --- the environment ------------------------------------------------------------------------------
 
 
-def prepare() -> None:
+def prepare(*, prefers_speed: bool = False) -> None:
     """Make `.venv` with this tree and the packages that it runs on, unless the stamp fits."""
     if sys.version_info < OLDEST_PYTHON:
         present, wanted = (".".join(map(str, v)) for v in (sys.version_info[:2], OLDEST_PYTHON))
@@ -401,6 +264,8 @@ def prepare() -> None:
     print("run: preparing .venv (once; a minute on a slow line)", file=sys.stderr, flush=True)
     if not PYTHON.exists():
         make_venv()
+        if prefers_speed:
+            use_optimized_python()
     pip_install("--requirement", str(PINS))
     pip_install("--no-deps", "--no-build-isolation", "--editable", str(ROOT))
     STAMP.write_text(stamp)
@@ -435,6 +300,24 @@ def make_venv() -> None:
     except (OSError, subprocess.CalledProcessError) as error:
         help_ = "on Debian: `apt-get install python3-venv`, then run this again"
         sys.exit(complain(f"cannot make {VENV}: {error}", help_))
+
+
+def use_optimized_python() -> None:
+    """Give `.venv` the system's build of this Python version, if ours was not optimized.
+
+    A default build of pyenv takes half as long again as Debian's. The pip in `.venv` stays, since
+    Debian's Python cannot install one without the package python3-venv.
+    """
+    is_optimized = "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS"))
+    if is_optimized or not SYSTEM_PYTHON.exists() or SYSTEM_PYTHON.samefile(sys.executable):
+        return
+    probe = [str(SYSTEM_PYTHON), "-c", "import ctypes, ssl, venv"]
+    if subprocess.run(probe, check=False, capture_output=True).returncode != 0:
+        return
+    print(f"run: .venv uses {SYSTEM_PYTHON}, which is faster than this Python", file=sys.stderr)
+    for link in PYTHON.parent.glob("python*"):
+        link.unlink()
+    subprocess.run([str(SYSTEM_PYTHON), "-m", "venv", "--without-pip", str(VENV)], check=True)
 
 
 def pip_install(*arguments: str) -> None:

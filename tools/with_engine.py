@@ -3,7 +3,7 @@
 An engine that answers already is used and left alone. Otherwise, on Debian as root, the missing
 `PACKAGES` are installed, a daemon is started with its data in a temporary directory, and it
 ends with the command; nothing stays behind. Where that is not possible the command runs all the
-same: the tests themselves skip, or fail in CI, and say why.
+same: the tests themselves skip, or fail in CI, and say why. `--install` only installs the packages.
 """
 
 import contextlib
@@ -54,6 +54,10 @@ def main(command: list[str]) -> int:
     if not command:
         print(__doc__, file=sys.stderr)
         return 2
+    if command == ["--install"]:
+        obstacle = install_packages()
+        print(f"engine: {obstacle or 'all packages are installed'}", file=sys.stderr)
+        return 1 if obstacle else 0
     signal.signal(signal.SIGTERM, _end)
     install_traefik()
     with _engine():
@@ -107,6 +111,11 @@ def _obstacle() -> str | None:
         return "DOCKER_HOST names another"
     if os.geteuid() != 0:
         return "that takes root"
+    return install_packages()
+
+
+def install_packages() -> str | None:
+    """Install the missing `PACKAGES`. Return what prevents that, or None."""
     missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
     if not missing:
         return None

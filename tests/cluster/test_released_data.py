@@ -70,7 +70,8 @@ def test_data_of_each_earlier_release_is_kept():
 @pytest.fixture(params=STATES)
 def release(request, tmp_path):
     with tarfile.open(Path(__file__).parent / "released" / f"{request.param}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(tmp_path)
     return request.param
 
 

@@ -1,0 +1,141 @@
+"""The checks and tests of `python3 tools/run.py test`: which parts there are, and their order."""
+
+import argparse
+import os
+import platform
+import signal
+import sys
+import time
+from pathlib import Path
+
+from tools.suite import report, verdict
+from tools.suite.parts import PYTEST, Part, Run
+
+CORES = os.cpu_count() or 1
+SPREAD = ("--dist", "worksteal")
+"""Has a test process that is done take tests from the others."""
+
+WITH_ENGINE = ("tools/with_engine.py", sys.executable, *PYTEST)
+
+ALONE = "docker or chaos or engines or traefik or browser"
+"""The tests that need an engine, whole hosts, Traefik or Chromium, and have them for themselves."""
+
+COMPUTING = tuple(
+    f"tests/{name}" for name in ("sim", "forecast", "control", "raft", "store", "fuzz")
+)
+"""The tests that only compute. They take the processor time that the other tests leave."""
+
+WORLDS = {
+    "ideal": ("--world", "ideal"),
+    "bare or whole": (),
+    "standby": ("--world", "standby", "--ms", "40000"),
+}
+
+CHECKS = (
+    Part("format", ("-m", "ruff", "format", "--check", "--quiet", "--diff")),
+    Part("lint", ("-m", "ruff", "check", "--quiet")),
+    Part("layers", (str(Path(sys.executable).with_name("lint-imports")), "--no-logo")),
+    Part("types", ("-m", "mypy")),
+)
+
+PACKAGES = Part("Debian's packages", ("tools/with_engine.py", "--install"))
+
+PREPARATIONS = (Part("other programs", ("-m", "tools.suite.programs")),)
+"""What only the tests on hosts need. CI does this beside the tests that come before those."""
+
+LEFT_OUT = """\
+left out: slow tests, and those that need root or a container engine. To run them as CI does:
+    sudo python3 tools/run.py test --all"""
+
+
+def simulator(world: str, seeds: int, *, jobs: int = 1, yields: bool = False) -> Part:
+    """Return the part that simulates the first `seeds` seeds of one of the `WORLDS`."""
+    arguments = (*WORLDS[world], "--seeds", f"1..{seeds}", "--jobs", str(jobs))
+    return Part(f"simulator, {world}", ("-m", "tools.sim"), arguments, yields)
+
+
+def checks(run: Run) -> None:
+    """Run the checks alone."""
+    run.do(*CHECKS)
+
+
+def quick(run: Run) -> None:
+    """Run the checks, and the tests that need neither much time nor root."""
+    selection = ("-m", f"not ({ALONE} or slow or long)")
+    with run.beside(*CHECKS):
+        run.do(Part("quick tests", PYTEST, ("-n", str(CORES + 1), *SPREAD, *selection)))
+    print(LEFT_OUT, file=sys.stderr)
+
+
+def everything(run: Run) -> None:
+    """Run what CI demands. There are more test processes than cores, since many tests wait."""
+    local = (*SPREAD, "-m", f"not ({ALONE} or long)")
+    no_limit = "--timeout=0"  # at the least priority, a test can wait many minutes for a core
+    on_all_cores = ("-n", str(CORES), *local, no_limit, *COMPUTING)
+    computing = (
+        Part("computing tests", PYTEST, on_all_cores, yields=True),
+        simulator("ideal", 10, yields=True),
+        simulator("bare or whole", 10, yields=True),
+        simulator("standby", 12, yields=True),
+    )
+    others = (f"--ignore={folder}" for folder in COMPUTING)
+    by_hosts = ("-n", "4", "--dist", "loadscope")  # see tests/support/by_hosts.py
+    with run.beside(*computing):
+        with run.beside(*CHECKS):
+            run.do(PACKAGES)
+            with run.beside(*PREPARATIONS):
+                run.do(Part("local tests", PYTEST, ("-n", str(CORES + 1), *local, *others)))
+        run.do(Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and not long")))
+
+
+def soaks(run: Run) -> None:
+    """Run the further seeds and sizes, one part after the other."""
+    examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
+    by_hosts = ("-n", str(CORES), "--dist", "loadscope")
+    run.do(
+        PACKAGES,
+        *PREPARATIONS,
+        Part("local tests", PYTEST, ("-n", str(CORES), *SPREAD, *examples)),
+        Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and long")),
+        simulator("ideal", 100, jobs=CORES),
+        simulator("bare or whole", 120, jobs=CORES),
+        simulator("standby", 1_000, jobs=CORES),
+        Part("chaos", ("-m", "tools.chaos", "--minutes", "10")),
+        Part("many tasks", ("-m", "tools.bench.many_tasks", "--only", "placed", "--size", "50000")),
+    )
+
+
+def main(arguments: list[str]) -> int:
+    """Run a plan, print where its time went and then what failed, and return the exit code."""
+    parser = argparse.ArgumentParser(prog="python -m tools.suite")
+    parser.add_argument("--prepared-s", type=float, default=0.0, help="The time that .venv took.")
+    for option, plan in {"--checks": checks, "--all": everything, "--long": soaks}.items():
+        parser.add_argument(option, dest="plan", action="store_const", const=plan, default=quick)
+    given = parser.parse_args(arguments)
+    is_whole = given.plan in (everything, soaks)
+    if is_whole:
+        os.environ["CI"] = "true"  # no test may be skipped; see tests/support/gate.py
+
+    run, began_s = Run(), time.monotonic() - given.prepared_s
+    signal.signal(signal.SIGINT, lambda *_: run.interrupt())
+    given.plan(run)
+    if run.is_interrupted:
+        return 130
+    repeated = verdict.repeat(run.results) if given.plan is everything else []
+
+    lines = []
+    if is_whole:
+        tables = (report.by_file(run.results, 50), report.by_folder(run.results))
+        lines = ["", *tables[0], "", *tables[1], "", *report.by_part(run.results), report.LEGEND]
+    elif given.plan is quick:
+        lines = ["", *report.by_file(run.results, 3), *report.by_part(run.results)]
+    lines.append(
+        f"run: took {report.clock(time.monotonic() - began_s)} on {CORES} cores with Python "
+        f"{platform.python_version()}, of which {report.clock(given.prepared_s)} to prepare .venv"
+    )
+    print("\n".join(lines + verdict.last_words(run.results, repeated)), flush=True)
+    return next((one.code for one in run.results if one.code != 0 and one not in repeated), 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
