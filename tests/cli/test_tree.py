@@ -30,9 +30,13 @@ CONFIG = Path(__file__).parents[2] / "config"
 HEAVY = ("asyncio", "zmq", "docker", "cattrs", "ruamel", "yaml", "rich")
 
 
+ROOT_COMMAND = get_command(app)
+"""Shared by the tests, since it keeps each command that it has made."""
+
+
 def commands() -> Iterator[tuple[str, str]]:
     """(path, help) of every command that does something."""
-    waiting = [("meshswarm", get_command(app))]
+    waiting = [("meshswarm", ROOT_COMMAND)]
     while waiting:
         path, command = waiting.pop()
         below = getattr(command, "commands", {})
@@ -280,7 +284,7 @@ def test_the_words_of_other_tools_lead_to_commands_that_there_are(typed: str, me
     words = [word for word in meant.split() if word.islower() and not word.startswith("-")]
     words = [word for word in words if "=" not in word]
     assert " ".join(words) in paths | groups
-    command: Any = get_command(app)
+    command: Any = ROOT_COMMAND
     for word in words[1:]:
         command = command.commands[word]
     options = {"--help", *(name for one in command.params for name in one.opts)}

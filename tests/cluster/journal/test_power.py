@@ -177,15 +177,17 @@ def judged(image: Image, root: Path, acknowledged: int, submitted: int) -> None:
 
 def all_judged(life: Life) -> "Counter[str]":
     """Open what was left at each step; how often which call was the last one."""
-    seen = Counter[str]()
+    seen, tried = Counter(what for what, *_ in life.left), set()
     for at, (what, acknowledged, submitted, image) in enumerate(life.left):
+        if (case := (acknowledged, submitted, frozenset(image.items()))) in tried:
+            continue  # most calls leave the files as the call before did
+        tried.add(case)
         crashed = life.directory.parent / f"{at}"
         crashed.mkdir()
         try:
             judged(image, crashed, acknowledged, submitted)
         except AssertionError as error:
             raise AssertionError(f"{what}, step {at}, {[*image]}") from error
-        seen[what] += 1
     return seen
 
 
