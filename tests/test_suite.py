@@ -1,6 +1,7 @@
 """A green run means what it says, and a run tells where its time went."""
 
 import itertools
+import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -13,7 +14,7 @@ from tools.run import ROOT
 from tools.suite import __main__ as suite
 from tools.suite import report, verdict
 from tools.suite.meters import Descendants
-from tools.suite.parts import PYTEST, Part, Result, measured
+from tools.suite.parts import PYTEST, Part, Result, Run, measured
 
 LISTED = "tests/api/dashboard/test_looks.py::test_it"
 FAILED = Result(Part("all", PYTEST, ("-n", "2")), 1, 61.0, 90.0, {}, 5.0, {}, [LISTED])
@@ -169,6 +170,24 @@ def test_a_file_is_charged_with_the_time_of_its_child_processes(project):
     assert result.processor_s > result.files["test_burns.py"][1] >= 0.25
     assert result.files["test_rests.py"][1] < 0.25
     assert 1 == pytest.approx(sum(result.shares.values()))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only CI, as root, has such parts")
+def test_a_part_that_yields_has_the_least_priority_also_among_sessions(tmp_path):
+    shown = "import os; print(os.nice(0), os.getsid(0) == os.getpid())"
+    wait = "while os.path.exists(group) and 'nice 19' not in open(group).read(): pass"
+    script = f"{shown}; group = '/proc/self/autogroup'\n{wait}"
+    with (tmp_path / "out").open("w") as out:
+        assert 0 == measured(Part("last", ("-c", script), yields=True), out).code
+    assert "19 True" == (tmp_path / "out").read_text().splitlines()[-1]
+
+
+def test_a_part_beside_others_counts_when_it_fails(capfd):
+    run = Run()
+    with run.beside(Part("beside", ("-c", "print('said' * 2); exit(7)"))):
+        run.do(Part("front", ("-c", "pass")))
+    assert {"beside": 7, "front": 0} == {one.part.name: one.code for one in run.results}
+    assert capfd.readouterr().out.endswith("saidsaid\n")
 
 
 def test_the_tables_show_the_slowest_first_and_no_wall_time_of_a_part_that_yields():

@@ -243,7 +243,7 @@ def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database)
     assert ([], [standby]) == (later, runs_on(db))
 
 
-@pytest.mark.parametrize("event", sampled(["kill", "restart", "blip", "election"]))
+@pytest.mark.parametrize("event", sampled(["blip", "kill", "restart", "election"]))
 def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
     primary, _, third = db.protected()
     db.elect(primary)

@@ -41,11 +41,12 @@ def _refuse_skip_in_ci(report: pytest.TestReport | pytest.CollectReport) -> None
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem(collector: pytest.Collector, name: str) -> Generator:
     """Refuse a function whose cases are all `long`. No option has deselected any case yet."""
-    cases = yield
-    if collector.path.name in MOVING_TO_SERVERS:
-        return cases
-    if isinstance(cases, list) and all(case.get_closest_marker("long") for case in cases):
+    made = yield
+    if not made or collector.path.name in MOVING_TO_SERVERS:
+        return made
+    cases = made if isinstance(made, list) else [made]
+    if all(case.get_closest_marker("long") for case in cases):
         raise collector.CollectError(
             f"CI would never run {name}: keep one of its cases without the marker `long`"
         )
-    return cases
+    return made

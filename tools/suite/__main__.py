@@ -48,9 +48,9 @@ left out: slow tests, and those that need root or a container engine. To run the
     sudo python3 tools/run.py test --all"""
 
 
-def simulator(world: str, seeds: int, *, jobs: int = 1, yields: bool = False) -> Part:
+def simulator(world: str, seeds: int, *, yields: bool = False) -> Part:
     """Return the part that simulates the first `seeds` seeds of one of the `WORLDS`."""
-    arguments = (*WORLDS[world], "--seeds", f"1..{seeds}", "--jobs", str(jobs))
+    arguments = (*WORLDS[world], "--seeds", f"1..{seeds}", "--jobs", str(CORES))
     return Part(f"simulator, {world}", ("-m", "tools.sim"), arguments, yields)
 
 
@@ -97,9 +97,9 @@ def soaks(run: Run) -> None:
         *PREPARATIONS,
         Part("local tests", PYTEST, ("-n", str(CORES), *SPREAD, *examples)),
         Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and long")),
-        simulator("ideal", 100, jobs=CORES),
-        simulator("bare or whole", 120, jobs=CORES),
-        simulator("standby", 1_000, jobs=CORES),
+        simulator("ideal", 100),
+        simulator("bare or whole", 120),
+        simulator("standby", 1_000),
         Part("chaos", ("-m", "tools.chaos", "--minutes", "10")),
         Part("many tasks", ("-m", "tools.bench.many_tasks", "--only", "placed", "--size", "50000")),
     )
@@ -119,8 +119,6 @@ def main(arguments: list[str]) -> int:
     run, began_s = Run(), time.monotonic() - given.prepared_s
     signal.signal(signal.SIGINT, lambda *_: run.interrupt())
     given.plan(run)
-    if run.is_interrupted:
-        return 130
     repeated = verdict.repeat(run.results) if given.plan is everything else []
 
     lines = []
@@ -138,4 +136,7 @@ def main(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -9,8 +9,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
@@ -55,27 +54,43 @@ class Run:
 
     def __init__(self) -> None:
         self.results: list[Result] = []
-        self.is_interrupted = False
+        self._is_interrupted = False
 
     def interrupt(self) -> None:
         """Begin no further part. Ctrl-C reaches the running ones by itself."""
-        self.is_interrupted = True
+        self._is_interrupted = True
 
-    def do(self, *parts: Part, out: IO[str] | None = None) -> None:
-        """Run the parts in turn, whether or not one fails."""
-        for part in parts:
-            if not self.is_interrupted:
-                self.results.append(measured(part, out))
+    def do(self, *parts: Part) -> None:
+        """Run the parts in turn, whether or not one fails.
+
+        :raises KeyboardInterrupt: at the end of the part that was interrupted.
+        """
+        self._do(parts, None)
+        if self._is_interrupted:
+            raise KeyboardInterrupt
 
     @contextmanager
     def beside(self, *parts: Part) -> Iterator[None]:
         """Run the parts in turn during the block. Then wait for them, and print their output."""
-        with tempfile.TemporaryFile("w+", errors="replace") as out, ThreadPoolExecutor() as pool:
-            running = pool.submit(self.do, *parts, out=out)
-            yield
-            running.result()
+        before = len(self.results)
+        out = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115 - see below
+        thread = threading.Thread(target=self._do, args=(parts, out), name="beside", daemon=True)
+        thread.start()
+        yield  # after an error, the thread and its file end with the process
+        while thread.is_alive():
+            thread.join(0.1)
+            self.do()
+        with out:
             out.seek(0)
             print(out.read(), end="", flush=True)
+        ended = [result.part for result in self.results[before:]]
+        if missing := [part.name for part in parts if part not in ended]:
+            raise RuntimeError(f"these parts did not run: {', '.join(missing)}")
+
+    def _do(self, parts: Sequence[Part], out: IO[str] | None) -> None:
+        for part in parts:
+            if not self._is_interrupted:
+                self.results.append(measured(part, out))
 
 
 def measured(part: Part, out: IO[str] | None = None) -> Result:
@@ -85,15 +100,32 @@ def measured(part: Part, out: IO[str] | None = None) -> Result:
     with tempfile.NamedTemporaryFile("r", prefix="meshswarm-record-") as record:
         if part.program[-2:] == PYTEST:
             words.append(f"--record={record.name}")  # see tests/support/record.py
-        command = [*(("nice", "-n", "19") if part.yields else ()), sys.executable, *words]
         machine, began_s = Machine(), time.monotonic()
-        process = subprocess.Popen(command, stdout=out, stderr=out)
+        start = _start_yielding if part.yields else _start
+        process = start([sys.executable, *words], out)
         processor_s = _watch(process, machine)
         recorded = json.loads(Path(record.name).read_text() or '{"files": {}, "failed": []}')
     wall_s, shares = time.monotonic() - began_s, machine.shares()
     return Result(
         part, process.returncode, wall_s, processor_s, shares, machine.loop_ms(), **recorded
     )
+
+
+def _start(command: Sequence[str], out: IO[str] | None) -> "subprocess.Popen[bytes]":
+    return subprocess.Popen(command, stdout=out, stderr=out)
+
+
+def _start_yielding(command: Sequence[str], out: IO[str] | None) -> "subprocess.Popen[bytes]":
+    """Start a command with the least priority, which ends with this process.
+
+    Linux shares the cores among sessions first, and `nice` counts only within one (sched(7)). Each
+    node of a test has a session, so the command needs one too, with the least priority of its own.
+    """
+    wrapped = ["setpriv", "--pdeathsig", "INT", "nice", "-n", "19", *command]
+    process = subprocess.Popen(wrapped, stdout=out, stderr=out, start_new_session=True)
+    with suppress(FileNotFoundError):  # this kernel does not group sessions, and `nice` is enough
+        Path(f"/proc/{process.pid}/autogroup").write_text("19")
+    return process
 
 
 def _watch(process: "subprocess.Popen[bytes]", machine: Machine) -> float:
@@ -106,7 +138,7 @@ def _watch(process: "subprocess.Popen[bytes]", machine: Machine) -> float:
             samples_s.append(descendants.take_s())
             machine.calibrate()
 
-    sampler = threading.Thread(target=sample, name="sampler")
+    sampler = threading.Thread(target=sample, name="sampler", daemon=True)
     sampler.start()
     try:
         _, status, usage = os.wait4(process.pid, 0)
