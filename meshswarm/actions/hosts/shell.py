@@ -33,6 +33,10 @@ _PRELUDE = """set -eu; umask 022; cd /
 export LC_ALL=C PATH="/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:$PATH"
 """
 
+_OTHER_USER = "Please login as"
+"""Begins the text of the command that cloud-init forces on root's key. Its early releases exit
+with 0."""
+
 _SSH_FAILED = 255
 _LAST_LINES = 12
 _PASSWORD_TRIES = 3
@@ -50,7 +54,11 @@ class Done:
     @property
     def last_words(self) -> list[str]:
         """Return the last lines of standard error. Standard output may hold secrets."""
-        return [line for line in self.errors.splitlines() if line.strip()][-_LAST_LINES:]
+        return _last_lines(self.errors)
+
+
+def _last_lines(text: str) -> list[str]:
+    return [line for line in text.splitlines() if line.strip()][-_LAST_LINES:]
 
 
 def run_program(command: Sequence[str], feed: bytes = b"") -> Done:
@@ -126,6 +134,11 @@ class Shell:
         :raises MeshswarmError: if it fails; the message is "cannot PURPOSE".
         """
         done = self._try(script, feed)
+        if _MARK not in done.out and (done.code != 0 or _OTHER_USER in done.out):
+            # The script has not begun, so the output is the login's own and holds no secret.
+            said = [*_last_lines(done.out), *done.last_words] or [f"exit code {done.code}"]
+            hint = "name a user who gets a shell there and may use sudo, as in USER@HOST"
+            raise MeshswarmError(f"cannot {purpose}", where=self.name, details=said, hint=hint)
         if done.code != 0:
             raise MeshswarmError(f"cannot {purpose}", where=self.name, details=done.last_words)
         return done.out.split(f"{_MARK}\n", 1)[-1]

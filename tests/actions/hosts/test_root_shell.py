@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.actions.hosts import known, shell
+from meshswarm.actions.hosts.host import Host
 from meshswarm.actions.hosts.shell import Done, Passwords, Shell, over_ssh
 from meshswarm.errors import Denied, Invalid, MeshswarmError, Unavailable
 
@@ -54,6 +55,19 @@ def test_a_script_ends_at_its_first_failure_and_only_its_errors_are_shown():
     with pytest.raises(MeshswarmError, match="cannot count") as raised:
         Shell().run("echo secret; echo why >&2; false; echo later >&2", "count")
     assert ("why",) == raised.value.details
+
+
+@pytest.mark.parametrize("code", [142, 0])
+def test_a_forced_command_that_names_another_user_is_shown(code, tmp_path, monkeypatch):
+    said = 'Please login as the user "debian" rather than the user "root".'
+    (tmp_path / "ssh").write_text(f"#!/bin/sh\necho '{said}'; echo; exit {code}\n")
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(MeshswarmError) as raised, over_ssh("root@a", None) as remote:
+        Host(remote, Passwords(pytest.fail))
+    error = raised.value
+    assert ("cannot log in", (said,), "root@a") == (error.message, error.details, error.where)
+    assert "sudo, as in USER@HOST" in error.hint
 
 
 @pytest.mark.parametrize("greeting", ["Welcome\n", "no end of line", "hostname=other\n"])
