@@ -16,6 +16,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 import meshswarm
@@ -109,11 +110,18 @@ def _installed(name: str) -> tuple[str, list[str]] | None:
     return found.version, found.requires or []
 
 
+def _pythons_of(name: str) -> str:
+    """Return the `Requires-Python` of a package on this machine; empty if there is none."""
+    found = next(iter(metadata.distributions(name=name)), None)
+    return "".join(found.metadata.get_all("Requires-Python") or ()) if found else ""
+
+
 def needed_on(
     facts: Facts, requires: Iterable[str], *, pin: bool, installed: Installed = _installed
 ) -> list[str]:
     """Return all requirements on this host, also indirect ones; with `pin`, in the versions that
-    this machine has.
+    this machine has. If the host's Python cannot take such a version, pip chooses the version of
+    that package and of the packages below it.
 
     pip would evaluate their markers for this machine, whatever platform it is told to fetch for.
     """
@@ -128,20 +136,22 @@ def needed_on(
         "platform_python_implementation": "CPython",
     }
     needed, seen = {"pip"}, set()
-    waiting = [(line, "") for line in requires]
+    waiting = [(line, "", False) for line in requires]
     while waiting:
-        line, extra = waiting.pop()
+        line, extra, is_free = waiting.pop()
         one = Requirement(line)
         name = canonicalize_name(one.name)
         if one.marker is not None and not one.marker.evaluate({**host, "extra": extra}):
             continue
         # This machine's pip may be too old for the host's Python.
         present = None if name == "pip" else installed(name)
-        needed.add(f"{name}=={present[0]}" if present and pin else f"{name}{one.specifier}")
+        fits = not present or host["python_full_version"] in SpecifierSet(_pythons_of(name))
+        version = f"=={present[0]}" if present and pin and fits else str(one.specifier)
+        needed.add(name if is_free else name + version)
         for wanted in {"", *one.extras}:
             if present and (name, wanted) not in seen:
                 seen.add((name, wanted))
-                waiting += [(below, wanted) for below in present[1]]
+                waiting += [(below, wanted, is_free or not fits) for below in present[1]]
     return sorted(needed)
 
 

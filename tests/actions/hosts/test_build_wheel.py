@@ -45,6 +45,23 @@ def test_requirements_follow_the_hosts_python_and_this_machines_versions():
     assert "top>=1" in needed("3.14", pin=False)
 
 
+def test_a_version_that_the_hosts_python_cannot_take_is_left_to_pip(tmp_path, monkeypatch):
+    for name, more in {
+        "modern": "Requires-Python: >=3.12\nRequires-Dist: modern-core==9.0",
+        "modern_core": "",
+        "modest": "Requires-Python: >=3.9",
+    }.items():
+        (folder := tmp_path / f"{name}-9.0.dist-info").mkdir()
+        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 9.0\n{more}\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def needed(python):
+        return needed_on(evolve(EMPTY, python_version=python), ["modern>=7", "modest"], pin=True)
+
+    assert ["modern-core", "modern>=7", "modest==9.0", "pip"] == needed("3.11")
+    assert ["modern-core==9.0", "modern==9.0", "modest==9.0", "pip"] == needed("3.12")
+
+
 def test_no_wheel_needs_a_newer_glibc_than_the_host_has():
     options = pip_target(evolve(EMPTY, glibc="2.34", machine="aarch64"))
     assert "--platform=manylinux_2_34_aarch64" in options
