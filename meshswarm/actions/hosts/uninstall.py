@@ -13,14 +13,22 @@ from meshswarm.store.view import View
 _KEPT = "agent/volume-backups"
 BACKUPS = f"{DATA}/{_KEPT}"
 
+_OWN_FILES = (
+    "addresses first-tokens leave leave-answer node.key node.log restored-from root-key-number "
+    "roster lock owner"
+)
+"""The files that a node writes into its data directory. `owner` goes last: while it exists, the
+command can be run again."""
+
 _DELETE_STATE = f"""[ -d {DATA} ] || exit 0
 cd {DATA}
 [ ! -d agent ] || find agent/ -xdev -mindepth 1 ! -path {_KEPT} ! -path '{_KEPT}/*' -delete
-rm -rf --one-file-system raft raft.*
-find . -maxdepth 1 ! -type d ! -xtype d -delete
+rm -rf --one-file-system raft
+find . -maxdepth 1 -type d -regex './raft[.]outdated-[0-9]+' -exec rm -rf --one-file-system {{}} +
+for one in {_OWN_FILES}; do [ -d $one ] || rm -f $one.new $one; done
 cd /; rmdir {BACKUPS} 2>/dev/null || true; rmdir {DATA}/agent {DATA} 2>/dev/null || true
 """
-"""Backups of volumes stay, and so do other folders, which a service may have mounted."""
+"""Backups of volumes stay, and so does all that a node does not create."""
 
 _DELETE_PROGRAM = f"""cd {HOME}
 [ ! -e pyvenv.cfg ] || rm -rf include lib lib64 pyvenv.cfg
