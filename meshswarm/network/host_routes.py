@@ -1,6 +1,6 @@
 """Read the host's routing table, as `ip -json route` lists it."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 from typing import Any
 
@@ -20,17 +20,20 @@ _WIDEST = 8
 
 def overlap(pool: str, routes: Listing) -> str:
     """Return a sentence if the pool overlaps a route that is not ours; empty if it does not."""
-    for route in routes:
-        target, device = _target(route), route.get("dev", "no device")
+    found = clash(pool, ((str(_target(one)), one.get("dev", "no device")) for one in routes))
+    return found and f"{found}: set `network.pool` to a free range on all nodes"
+
+
+def clash(pool: str, routes: Iterable[tuple[str, str]]) -> str:
+    """Do the same as `overlap` without its advice. Each route is a target and a device."""
+    for text, device in routes:
+        target = IPv4Network(text)
         if (
             target.prefixlen >= _WIDEST
             and not is_ours(device)
             and target.overlaps(IPv4Network(pool))
         ):
-            return (
-                f"the pool {pool} overlaps its route to {target} on {device}: set `network.pool` "
-                "to a free range on all nodes"
-            )
+            return f"the pool {pool} overlaps its route to {target} on {device}"
     return ""
 
 

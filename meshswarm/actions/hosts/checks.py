@@ -7,13 +7,30 @@ from packaging.version import InvalidVersion, Version
 
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import DATA, PORT, UNIT
-from meshswarm.actions.hosts.packages import docker_package, python_package
-from meshswarm.actions.hosts.steps import Goal, missing_packages
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package, python_package
+from meshswarm.actions.hosts.steps import Goal, missing_packages, uses_docker
+from meshswarm.features.backup.restic import HOW_TO_INSTALL, OLDEST
+from meshswarm.network.host_routes import clash
 
 MACHINES = ("x86_64", "aarch64")
 
 _OWN_LINES = ("User=", "Group=", "Environment=", "EnvironmentFile=")
 """A node that loses one of these lines of its unit may no longer find its files or its engine."""
+
+_OLDEST_NFT = (1, 0)
+"""Earlier releases cannot parse the rules for a published port that differs from its target."""
+
+_SPARE_POOLS = ("172.28.0.0/14", "198.18.0.0/15")
+"""The ranges to suggest if the default pool is taken. Docker uses the first one late, and the
+second is reserved for benchmarks (RFC 2544)."""
+
+_NO_FINAL_PYTHON = (
+    "it has no final release of Python 3.11 or newer, and a pre-release has known faults.\n"
+    "      Upgrade the system, such as Ubuntu 22.04 to 24.04 with `do-release-upgrade`,\n"
+    "      or install a final release so that root finds it as `python3.12` or `python3.13`."
+)
+
+_FROM_DOCKER = "Docker's own repository has it: https://docs.docker.com/engine/install/"
 
 
 def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
@@ -25,18 +42,29 @@ def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
         yield f"it needs a 64-bit system on {' or '.join(MACHINES)}"
     if not facts.glibc or not facts.has_systemd:
         yield "it needs systemd and glibc; `meshswarm help hosts` says how to install by hand"
-    lacking = [] if facts.installer else missing_packages(facts)
-    if not facts.python and not python_package(facts.installer, facts.system, facts.has_old_python):
-        lacking.insert(0, "Python 3.11 or newer")
-    if goal.docker and not facts.has_docker and not docker_package(facts.installer, facts.system):
-        lacking.append("Docker")
-    if lacking:
-        yield f"install these yourself, since no packages are known for it: {', '.join(lacking)}"
+    yield from _against_programs(facts, goal)
     kept = goal.unit.splitlines()
     own = [one for one in facts.unit.splitlines() if one.startswith(_OWN_LINES) and one not in kept]
     if own:
         names = ", ".join(dict.fromkeys(line.partition("=")[0] for line in own))
         yield f"{UNIT} would lose its {names}: move that to `systemctl edit meshswarm`"
+
+
+def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:
+    lacking = [] if facts.installer else missing_packages(facts)
+    package = python_package(facts.installer, facts.system, facts.has_old_python)
+    if not facts.python and facts.system == "ubuntu 22.04":
+        yield _NO_FINAL_PYTHON
+    elif not facts.python and not package:
+        lacking.insert(0, "Python 3.11 or newer")
+    elif not facts.is_python_final and facts.node is None:  # a present node must get upgrades
+        yield _NO_FINAL_PYTHON
+    if goal.docker and not facts.has_docker and not docker_package(facts.installer, facts.system):
+        lacking.append(f"Docker. {_FROM_DOCKER}")
+    if goal.docker and facts.is_docker_snap:
+        yield f"{SNAP}: {AFTER_SNAP}"
+    if lacking:
+        yield f"install these yourself, since no packages are known for it: {', '.join(lacking)}"
 
 
 def against_entry(
@@ -57,12 +85,72 @@ def against_entry(
         yield f"a process listens on TCP port {PORT}: `ss -ltnp` shows which one"
     if facts.node is None and facts.has_data:
         yield f"{DATA} has the data of an earlier node: move it away"
-    if goal.docker or (runtimes and "docker" not in runtimes):
+    if goal.docker or not uses_docker(runtimes):
         return
-    if not facts.has_docker:
+    if facts.is_docker_snap:
+        yield f"{SNAP}: {AFTER_SNAP}"
+    elif not facts.has_docker and not docker_package(facts.installer, facts.system):
+        yield f"Docker is missing. {_FROM_DOCKER}"
+    elif not facts.has_docker:
         yield "Docker is missing: install it, or add `--docker` for that of the distribution"
     elif not facts.docker_runs:
         yield "Docker does not run: start it, or add `--docker`"
+
+
+def cautions(facts: Facts) -> Iterator[str]:
+    """Yield what will not work on the host after the install, each with its way out."""
+    if not facts.is_python_final:
+        yield _NO_FINAL_PYTHON
+    if trouble := restic_trouble(facts):
+        yield trouble
+    if "btrfs" not in facts.programs and "btrfs-progs" not in missing_packages(facts):
+        yield (
+            "it cannot keep volumes with a standby, which need btrfs-progs and btrfs in the "
+            "kernel. RHEL and its rebuilds have neither: use Debian or Ubuntu for these volumes"
+        )
+    if facts.nft_version and facts.nft_version < _OLDEST_NFT:
+        yield "its nftables is older than 1.0, so published ports can fail: upgrade the system"
+
+
+def docker_cautions(facts: Facts, goal: Goal) -> Iterator[str]:
+    """Yield the troubles of Docker for `install` and `cluster upgrade`, which leave it alone
+    without `--docker`. The node of the host may not need it."""
+    if goal.docker:
+        return
+    if facts.is_docker_snap:
+        yield f"{SNAP}: {AFTER_SNAP}"
+    elif facts.docker_runs and facts.is_docker_disabled:
+        yield "Docker does not start at a boot: `systemctl enable docker` changes that"
+    elif not facts.has_docker and facts.node is None:
+        is_known = docker_package(facts.installer, facts.system)
+        yield "Docker is missing" + (
+            ": `--docker` installs it" if is_known else f". {_FROM_DOCKER}"
+        )
+
+
+def restic_trouble(facts: Facts) -> str:
+    """Return why backups cannot work on the host after the install, and what helps; or ""."""
+    if facts.restic_version and facts.restic_version < OLDEST:
+        own, oldest = (".".join(map(str, one)) for one in (facts.restic_version, OLDEST))
+        return f"backups need restic {oldest} or newer, and it has {own}: {HOW_TO_INSTALL}"
+    if "restic" in facts.programs or "restic" in missing_packages(facts):
+        return ""
+    lack = "backups need restic, and its system has no package that will do"
+    if facts.installer == "dnf":
+        return f"{lack}: enable EPEL and run `dnf install restic`, or {HOW_TO_INSTALL}"
+    return f"{lack}: {HOW_TO_INSTALL}"
+
+
+def overlap_on(facts: Facts, pool: str) -> str:
+    """Return how a route will keep the host's new node out of the overlay; or ""."""
+    own = facts.node.pool if facts.node else ""
+    return "" if facts.is_active else clash(own or pool, facts.routes)
+
+
+def spare_pool(hosts: Collection[Facts]) -> str:
+    """Return a range that overlaps no route of these hosts, or else the word RANGE."""
+    routes = [route for facts in hosts for route in facts.routes]
+    return next((one for one in _SPARE_POOLS if not clash(one, routes)), "RANGE")
 
 
 def is_newer(version: str, goal: Goal) -> bool:
@@ -87,13 +175,22 @@ def firewall_lines(firewall: str, sources: Sequence[str]) -> list[str]:
     """Return the commands that open this firewall to the nodes with these addresses."""
     udp = (PORT, PORT + 1)
     if firewall == "ufw":
-        ports = (f"{PORT} proto tcp", "{}:{} proto udp".format(*udp))
-        return [f"ufw allow from {one} to any port {port}" for one in sources for port in ports]
+        kinds = (f"port {PORT} proto tcp", "port {}:{} proto udp".format(*udp), "proto vrrp")
+        return [f"ufw allow from {one} to any {kind}" for one in sources for kind in kinds]
     zone = "firewall-cmd --permanent --zone=internal"
     return [
         *(f"{zone} --add-source={one}" for one in sources),
-        "{} --add-port={}/tcp --add-port={}-{}/udp".format(zone, PORT, *udp),
+        f"{zone} --add-port={PORT}/tcp",
+        "{} --add-port={}-{}/udp".format(zone, *udp),
+        f"{zone} --add-protocol=vrrp",
         f"{zone} --add-interface=mswg+",
         "firewall-cmd --permanent --zone=docker --add-interface=msbr+",
         "firewall-cmd --reload",
     ]
+
+
+def ipv6_line(firewall: str) -> str:
+    """Return the command that opens this firewall to the entry's clients that use IPv6."""
+    if firewall == "ufw":
+        return "ufw allow 80,443/tcp"
+    return "firewall-cmd --permanent --add-port={80,443}/tcp && firewall-cmd --reload"

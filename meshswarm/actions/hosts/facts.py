@@ -1,10 +1,11 @@
 """Look at a host, without changing it."""
 
 import base64
+import re
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterable
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 from attrs import frozen
 
@@ -20,6 +21,7 @@ from meshswarm.actions.hosts.layout import (
     UNIT,
 )
 from meshswarm.actions.hosts.packages import PROGRAMS, PYTHONS
+from meshswarm.agent.runtimes.docker.engine.address import is_snap
 from meshswarm.errors import Invalid
 
 SCRIPT = rf"""set +e
@@ -32,16 +34,25 @@ has apt-get && has dpkg && echo installer=apt
 has dnf && echo installer=dnf
 [ -d /run/systemd/system ] && echo systemd=yes
 for one in {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
+has restic && echo "restic=$(restic version)"
+has nft && echo "nft=$(nft --version)"
 for one in {" ".join(PYTHONS)}; do
     # The system's own comes first, because a service cannot count on a user's.
     for file in /usr/bin/$one $(command -v $one); do
         $file -I -c 'import sys, ssl, tomllib, venv
-print("python=%d.%d" % sys.version_info[:2], sys.executable)' && break 2
+is_final = sys.version_info.releaselevel == "final"
+print("python=" if is_final else "prerelease=", end="")
+print("%d.%d" % sys.version_info[:2], sys.executable)
+sys.exit(not is_final)' && break 2
     done
 done
 has python3 && python3 -I -c 'import sys; sys.version_info < (3, 11) and print("old_python=yes")'
 {{ has dockerd || [ -S /run/docker.sock ]; }} && echo docker=yes
 [ -S /run/docker.sock ] && echo docker_runs=yes
+(PATH=$PATH:/snap/bin; has docker &&
+    timeout 20 docker --host unix:///run/docker.sock info -f 'docker_root={{{{.DockerRootDir}}}}')
+[ "$(systemctl is-enabled docker.service)" = disabled ] &&
+    [ "$(systemctl is-enabled docker.socket)" != enabled ] && echo docker_disabled=yes
 has ufw && ufw status | grep -q '^Status: active' && echo firewall=ufw
 has firewall-cmd && firewall-cmd --state >/dev/null && echo firewall=firewalld
 if has ip; then
@@ -51,6 +62,7 @@ if has ip; then
 else
     for one in $(hostname -I); do echo address=$one; done
 fi
+sed '1d; s/^/route=/' /proc/net/route
 grep -qs ':{PORT:04X} 0*:0000 0A' /proc/net/tcp /proc/net/tcp6 && echo port_taken=yes
 for one in {RELEASES}/*; do [ -e "$one/complete" ] && echo "release=$one"; done
 [ -e {HOME}/pyvenv.cfg ] && echo "handmade={HOME}"
@@ -85,6 +97,10 @@ class HostNode:
     cluster_name: str
     public_key: bytes
     address: str = ""
+    has_network: bool = False
+    """Whether the settings have the section `[network]`."""
+    pool: str = ""
+    """The setting `network.pool`, or empty for the default."""
 
 
 @frozen(kw_only=True)
@@ -103,15 +119,25 @@ class Facts:
     """`apt`, `dnf`, or empty for other systems."""
     has_systemd: bool = True
     programs: frozenset[str] = frozenset()
+    restic_version: tuple[int, ...] = ()
+    nft_version: tuple[int, ...] = ()
+    """The major and the minor number, or nothing if the program is missing or names none."""
     python: str = ""
     """The path of a Python that is new enough."""
     python_version: str = ""
+    is_python_final: bool = True
+    """False if the host has only a pre-release, such as a release candidate."""
     has_old_python: bool = False
     has_docker: bool = False
     docker_runs: bool = False
+    is_docker_snap: bool = False
+    is_docker_disabled: bool = False
+    """Whether systemd has a unit for Docker, and does not start it at a boot."""
     firewall: str = ""
     addresses: tuple[str, ...] = ()
     """The host's IPv4 addresses, first the one at which ssh has reached it."""
+    routes: tuple[tuple[str, str], ...] = ()
+    """The target and the device of each IPv4 route."""
     is_port_taken: bool = False
     releases: frozenset[str] = frozenset()
     current: str = ""
@@ -144,7 +170,7 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         name, _, value = line.partition("=")
         every[name].append(value.strip())
     one = defaultdict(str, {name: values[0] for name, values in every.items()})
-    python_version, _, python = one["python"].partition(" ")
+    python_version, _, python = (one["python"] or one["prerelease"]).partition(" ")
     return Facts(
         hostname=one["hostname"],
         boot_id=one["boot"],
@@ -156,11 +182,17 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         installer=one["installer"],
         has_systemd=bool(one["systemd"]),
         programs=frozenset(every["program"]),
+        restic_version=_version_in(one["restic"]),
+        nft_version=_version_in(one["nft"]),
         python=python,
+        is_python_final=bool(one["python"]) or not one["prerelease"],
         python_version=python_version,
         has_old_python=bool(one["old_python"]),
         has_docker=bool(one["docker"]),
         docker_runs=bool(one["docker_runs"]),
+        is_docker_snap=is_snap(one["docker_root"]),
+        is_docker_disabled=bool(one["docker_disabled"]),
+        routes=tuple(map(_route_in, every["route"])),
         firewall=one["firewall"],
         addresses=_usable([ssh_address, *every["address"]]),
         is_port_taken=bool(one["port_taken"]),
@@ -181,6 +213,18 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
 
 def _decoded(text: str) -> str:
     return base64.b64decode(text).decode("utf-8", "replace")
+
+
+def _version_in(text: str) -> tuple[int, ...]:
+    found = re.search(r"(\d+)\.(\d+)", text)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def _route_in(line: str) -> tuple[str, str]:
+    """Return the target and the device in a line of /proc/net/route, which is little-endian."""
+    words = line.split()
+    address, mask = (IPv4Address(bytes.fromhex(words[at])[::-1]) for at in (1, 7))
+    return str(IPv4Network((address, int(mask).bit_count()), strict=False)), words[0]
 
 
 def _usable(addresses: Iterable[str]) -> tuple[str, ...]:
@@ -207,6 +251,8 @@ def _node_in(text: str, file: str) -> HostNode:
             cluster_name=str(cluster.get("name", "meshswarm")),
             public_key=str(own["public_key"]).encode(),
             address=str(own.get("address", "")),
+            has_network="network" in settings,
+            pool=str(settings.get("network", {}).get("pool", "")),
         )
     except (tomllib.TOMLDecodeError, KeyError, TypeError, AttributeError) as error:
         raise Invalid(

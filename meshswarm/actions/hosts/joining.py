@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
+from ipaddress import IPv4Address
 
 from attrs import evolve, frozen
 
@@ -14,12 +15,15 @@ from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.control.networks import pool_of
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import count
 from meshswarm.mesh.peers import Peer, PeerRole, check_address
+from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
+from meshswarm.store.view import Table
 
 TOKEN_S = 900.0
 """How long the token for one host is valid."""
@@ -48,11 +52,13 @@ def plan_cluster(
     runtimes: Sequence[str],
     begun: Collection[str],
     state: bytes = b"",
+    pool: str = "",
 ) -> Entry:
     """Check the hosts of a new cluster, of which the first `managers` become managers.
 
     `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
     has created: a first host with one of these is continued. `NewMember` explains `state`.
+    Without a `pool`, the cluster has that of its first node, or the default.
 
     :raises Conflict: with all obstacles.
     """
@@ -61,6 +67,7 @@ def plan_cluster(
     first = hosts[0].facts
     is_own = first.node is not None and (first.is_creating or first.node.cluster_id in begun)
     cluster_id = first.node.cluster_id if first.node and is_own else None
+    pool = pool or (first.node.pool if first.node else "") or DEFAULT_POOL
     names = Counter(host.facts.node_name for host in hosts)
     refuse(
         (host, reason)
@@ -68,6 +75,7 @@ def plan_cluster(
         for reason in (
             *checks.against_entry(host.facts, job.goal, cluster_id, runtimes),
             *_against_name(host, is_taken=names[host.facts.node_name] > 1),
+            *(_against_restore(host) if state else _against_pool(host, hosts, pool)),
         )
     )
     possible = _possible_addresses(hosts, addresses)
@@ -85,6 +93,7 @@ def plan_cluster(
             runtimes=tuple(runtimes),
             begins="" if number else name,
             state=b"" if number else state,
+            pool=pool,
         )
     sources = [_ip_of(member.address) for member in members.values()]
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
@@ -130,7 +139,8 @@ def plan_node(
         reasons.append(f"it reaches no manager at {', '.join(managers)}: let {source} through")
     refuse((host, reason) for reason in reasons)
     own = _possible_addresses([host], addresses, health)[host]
-    member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes))
+    pool = pool_of(ask(lambda client: client.read(Table.NODES, Table.NETWORKS))) or DEFAULT_POOL
+    member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes), pool=pool)
     sources = [_ip_of(one.address) for one in health.members.values() if one.address]
     entry = _entry({host: member}, job, sources)
     joined = health.members.get(facts.node.public_key) if facts.node else None
@@ -148,6 +158,16 @@ def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
         PeerRow(name=name, public_key=b"0" * 40, role=NodeRole.WORKER)
     except ValueError as error:
         yield f"its name is not valid for a node ({error}): {mend}"
+
+
+def _against_pool(host: Host, hosts: Sequence[Host], pool: str) -> Iterator[str]:
+    if overlap := checks.overlap_on(host.facts, pool):
+        spare = checks.spare_pool([one.facts for one in hosts])
+        yield f"{overlap}: name a range that no host uses, as in `--network-pool {spare}`"
+
+
+def _against_restore(host: Host) -> Iterator[str]:
+    return filter(None, [checks.restic_trouble(host.facts)])
 
 
 def _possible_addresses(
@@ -195,16 +215,46 @@ def _not_reached(host: Host, addresses: Sequence[str], sources: Sequence[str]) -
 def _firewall_advice(host: Host, sources: Sequence[str]) -> str:
     others = [one for one in sources if one not in host.facts.addresses]
     lines = checks.firewall_lines(host.facts.firewall, others)
-    return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines])
+    ipv6 = f"Clients of the entry over IPv6 also need `{checks.ipv6_line(host.facts.firewall)}`"
+    return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines, ipv6])
 
 
-def _entry(members: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -> Entry:
+def _outer_address(host: Host, member: NewMember) -> str:
+    """Return the member's IPv4 address if its host does not have it, as behind 1:1 NAT; or "".
+
+    The node would offer the others an address of its own, which they do not reach. Another port
+    than the usual one is a router's that forwards just this port, and none of the overlay.
+    """
+    text = member.address.removesuffix(f":{PORT}")
+    try:
+        is_loopback = IPv4Address(text).is_loopback
+    except ValueError:  # a host name, IPv6, or another port
+        return ""
+    return "" if is_loopback or text in host.facts.addresses else text
+
+
+def _warnings(host: Host, member: NewMember, sources: Sequence[str]) -> Iterator[str]:
+    if host.facts.firewall:
+        yield _firewall_advice(host, sources)
+    # A cluster that has a pool keeps it, so no option helps.
+    if overlap := checks.overlap_on(host.facts, member.pool):
+        yield f"{overlap}, so it stays outside the overlay: remove or narrow that route"
+    yield from checks.cautions(host.facts)
+
+
+def _entry(places: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -> Entry:
+    members = {
+        host: evolve(member, outer_address=_outer_address(host, member))
+        for host, member in places.items()
+    }
     planned = {
         host.name: words_of(steps.enter(host.facts, job.goal, member))
         for host, member in members.items()
     }
     warnings = [
-        f"{host.name}: {_firewall_advice(host, sources)}" for host in members if host.facts.firewall
+        f"{host.name}: {warning}"
+        for host, member in members.items()
+        for warning in _warnings(host, member, sources)
     ]
     return Entry(members, Plan(steps=planned, warnings=warnings))
 

@@ -1,6 +1,6 @@
 """Plan the steps that bring a host from its facts to a goal. Each step can be repeated."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from shlex import join, quote
 
@@ -18,7 +18,13 @@ from meshswarm.actions.hosts.layout import (
     UNIT,
     unit_text,
 )
-from meshswarm.actions.hosts.packages import PROGRAMS, docker_package, python_package
+from meshswarm.actions.hosts.packages import (
+    PROGRAMS,
+    WITH_OLD_RESTIC,
+    docker_package,
+    python_package,
+)
+from meshswarm.model.addresses import DEFAULT_POOL
 
 
 class Feed(Enum):
@@ -85,7 +91,45 @@ if [ -e {HOME}/previous.service ]; then
 fi
 """
 
-_APT = "DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l apt-get -q -o DPkg::Lock::Timeout=300"
+_AWAIT_CLOUD_INIT = """
+# cloud-init may still set up mirrors. A command that it has started would wait for itself.
+if command -v cloud-init >/dev/null && ! grep -Eqs 'cloud-(init|final)' /proc/self/cgroup; then
+    timeout 300 cloud-init status --wait >/dev/null 2>&1 || true  # its faults are not ours
+fi
+"""
+
+_APT = """
+errors=$(mktemp); trap 'rm -f "$errors"' EXIT
+# apt itself waits only for the locks of dpkg, not for those of its lists and its downloads.
+apt_get() {
+    for _ in $(seq 60); do
+        DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l \\
+            apt-get -q -o DPkg::Lock::Timeout=300 "$@" 2>"$errors" && return
+        grep -Eq 'Could not get lock .*/(lists|archives)/lock' "$errors" || break
+        sleep 5
+    done
+    cat "$errors" >&2
+    return 1
+}
+apt_get update || echo 'apt-get update failed, so the present lists are used' >&2
+"""
+
+_DNF = """
+# A package can bring a newer OpenSSL, with which an older OpenSSH refuses to start.
+dnf_install() {
+    sshd -t 2>/dev/null && was_sound=yes || was_sound=
+    ssh=
+    for one in openssh-server openssh-clients; do ! rpm --quiet -q $one || ssh="$ssh $one"; done
+    [ -z "$ssh" ] || dnf upgrade --assumeyes $ssh
+    dnf install --assumeyes "$@"
+    [ -z "$was_sound" ] || sshd -t || {
+        echo 'sshd no longer works: run `dnf upgrade` in an open session, or at the console' >&2
+        return 1
+    }
+}
+"""
+
+_ENABLE_DOCKER = Step("let Docker start at each boot", "systemctl enable docker")
 
 
 def missing_packages(facts: Facts) -> list[str]:
@@ -93,6 +137,8 @@ def missing_packages(facts: Facts) -> list[str]:
     lacking = [one for one in PROGRAMS if one.name not in facts.programs]
     if facts.installer != "apt" and not facts.system.startswith("fedora"):
         lacking = [one for one in lacking if not one.is_optional]
+    if facts.system in WITH_OLD_RESTIC:
+        lacking = [one for one in lacking if one.name != "restic"]
     names = [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
     python = python_package(facts.installer, facts.system, facts.has_old_python)
     return names if facts.python or python is None else [python, *names]
@@ -101,15 +147,19 @@ def missing_packages(facts: Facts) -> list[str]:
 def prepare(facts: Facts, goal: Goal) -> list[Step]:
     """Return the steps that put packages and the build on the host. They touch no running node."""
     steps = []
+    also = ", and upgrade OpenSSH to fit" if facts.installer == "dnf" else ""
     if facts.installer and (names := missing_packages(facts)):
         # On Debian, wireguard-tools recommends a whole kernel.
         script = _install(facts, names, "--no-install-recommends")
-        steps.append(Step(f"install the packages {', '.join(names)}", script, changes_facts=True))
+        words = f"install the packages {', '.join(names)}{also}"
+        steps.append(Step(words, script, changes_facts=True))
     docker = docker_package(facts.installer, facts.system)
     if goal.docker and docker and not facts.has_docker:
-        steps.append(Step(f"install the package {docker}", _install(facts, [docker])))
+        steps.append(Step(f"install the package {docker}{also}", _install(facts, [docker])))
     if goal.docker and not facts.docker_runs:
         steps.append(Step("start Docker", "systemctl enable --now docker"))
+    elif goal.docker and facts.is_docker_disabled:
+        steps.append(_ENABLE_DOCKER)
     if goal.release_on(facts) not in facts.releases:
         words = f"install meshswarm {goal.build} in {RELEASES}"
         steps.append(Step(words, _unpack(facts, goal.release_on(facts)), Feed.WHEELS))
@@ -118,11 +168,8 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
 
 def _install(facts: Facts, names: Sequence[str], *apt_options: str) -> str:
     if facts.installer == "dnf":
-        return f"dnf install --assumeyes {join(names)}"
-    return (
-        f"{_APT} update || echo 'apt-get update failed, so the present lists are used' >&2\n"
-        f"{_APT} install --yes {join([*apt_options, *names])}"
-    )
+        return f"{_AWAIT_CLOUD_INIT}{_DNF}dnf_install {join(names)}"
+    return f"{_AWAIT_CLOUD_INIT}{_APT}apt_get install --yes {join([*apt_options, *names])}"
 
 
 def _unpack(facts: Facts, release: str) -> str:
@@ -134,7 +181,8 @@ exec 9<{RELEASES}; flock 9  # an interrupted attempt may still run
 trap '[ -e "$release/complete" ] || rm -rf "$release"' EXIT  # it may have filled the disk
 rm -rf "$release"; mkdir -p "$release/wheels"
 tar -x --no-same-owner -C "$release/wheels"
-{quote(facts.python)} -I -m venv --without-pip "$release"
+# The environment links to this path, and an upgrade of the system gives python3 another meaning.
+"$(readlink -f {quote(facts.python)})" -I -m venv --without-pip "$release"
 pip=$(echo "$release"/wheels/pip-*.whl)
 PIP_CONFIG_FILE=/dev/null "$release/bin/python" -I "$pip/pip" --isolated install --quiet \\
     --no-index --no-compile --no-cache-dir --disable-pip-version-check "$release"/wheels/*.whl
@@ -230,6 +278,15 @@ class NewMember:
     """The name of the cluster, if the node is its first one."""
     state: bytes = field(default=b"", repr=False)
     """For the first node of a restored cluster: a line with the passphrase, then the backup."""
+    pool: str = DEFAULT_POOL
+    """The setting `network.pool`."""
+    outer_address: str = ""
+    """The setting `network.address`, for a host that does not have the address that others use."""
+
+
+def uses_docker(runtimes: Collection[str]) -> bool:
+    """Return whether a node with these values of `--runtime` needs Docker."""
+    return not runtimes or "docker" in runtimes
 
 
 def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
@@ -237,6 +294,8 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
     if facts.is_active:
         return []
     steps = [*prepare(facts, goal), *switch(facts, goal)]
+    if facts.is_docker_disabled and uses_docker(member.runtimes) and not goal.docker:
+        steps.append(_ENABLE_DOCKER)
     options = [
         f"--name={facts.node_name}",
         f"--address={member.address}",
@@ -256,5 +315,20 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
     elif facts.node is None:
         command = join([PROGRAM, "node", "join", *options, "-"])
         steps.append(Step(f"join the cluster {where}, at {member.address}", command, Feed.TOKEN))
+    steps += _set_network(facts, member)
     script = f"{_write_unit(facts, goal)}systemctl enable meshswarm\nstart start"
     return [*steps, Step("start the node, now and at each boot", _FUNCTIONS + script)]
+
+
+def _set_network(facts: Facts, member: NewMember) -> list[Step]:
+    """Return the step that adds `[network]` to the node's settings, if the defaults do not fit."""
+    pool = "" if member.pool == DEFAULT_POOL else member.pool
+    values = {key: one for key, one in (("address", member.outer_address), ("pool", pool)) if one}
+    if not values or (facts.node is not None and facts.node.has_network):
+        return []
+    section = "\n\n[network]\n" + "".join(f'{key} = "{one}"\n' for key, one in values.items())
+    script = f"""config={quote(facts.config)}
+grep -q '^.network.$' "$config" || write "$config" "$(cat "$config")"{quote(section)}
+"""
+    words = " and ".join(f"network.{key} to {one}" for key, one in values.items())
+    return [Step(f"set {words}", _FUNCTIONS + script)]

@@ -32,7 +32,12 @@ def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
         host.name: words_of([*steps.prepare(host.facts, goal), *_turn(host.facts, goal)])
         for host in sorted(hosts, key=lambda host: _rank(host, health))
     }
-    return Plan(steps=planned, warnings=list(_warnings(hosts, health)))
+    cautions = [
+        f"{host.name}: {one}"
+        for host in hosts
+        for one in (*checks.cautions(host.facts), *checks.docker_cautions(host.facts, goal))
+    ]
+    return Plan(steps=planned, warnings=[*cautions, *_warnings(hosts, health)])
 
 
 def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> Iterator[str]:

@@ -34,6 +34,7 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.cli.terminal.question import confirm
+from meshswarm.control.networks import pool_of
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.keys import Secret
 from meshswarm.formats.wording import count, span
@@ -83,7 +84,7 @@ class Rebuilder:
             else:
                 script = f"[ ! -e {DATA}/{ORIGIN} ] || cat {DATA}/{ORIGIN}"
                 self._continue(first.shell.run(script, "look for an earlier restore"), first.name)
-            chosen = evolve(chosen, state=state)
+            chosen = evolve(chosen, state=state, pool=pool_of(self._view))
             verdict = form_cluster(self._options, hosts, job, name, managers, chosen)
         if verdict is None:
             return

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_facts import (
     CgroupFacts,
@@ -40,6 +41,8 @@ def check_engine(facts: HostFacts) -> Iterator[Finding]:
         yield error("engine", what, hint=service(tools, "restart", "docker"))
     elif engine.problem is not None:
         yield _unusable(engine, tools)
+    elif engine.is_snap:
+        yield error("engine", SNAP, engine.address, AFTER_SNAP)
     elif is_too_old(engine.version):
         yield too_old(engine.version, engine.address, tools)
     else:

@@ -6,7 +6,7 @@ import shutil
 import socket
 from collections.abc import Mapping
 
-from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address
+from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address, is_snap
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.cli.doctor.host_facts import EngineFacts, EngineProblem
 
@@ -41,8 +41,12 @@ def engine_facts(docker_host: str, environment: Mapping[str, str]) -> EngineFact
 
     engine = Engine(docker_host, POOL_SIZE)
     try:
+        version, traits = engine.version(), engine.traits()
         return EngineFacts(
-            address=address, version=engine.version(), warnings=engine.traits().warnings
+            address=address,
+            version=version,
+            warnings=traits.warnings,
+            is_snap=is_snap(traits.root_dir),
         )
     except RuntimeFailure as failure:
         return EngineFacts(address=address, problem=EngineProblem.OTHER, message=failure.message)

@@ -103,6 +103,7 @@ class EngineFacts:
     version: str = ""
     warnings: tuple[str, ...] = ()
     """The warnings that the engine reports of itself."""
+    is_snap: bool = False
 
 
 @frozen(kw_only=True)

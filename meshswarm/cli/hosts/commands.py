@@ -10,6 +10,7 @@ from meshswarm.cli.hosts.options import (
     Docker,
     DryRun,
     Managers,
+    NetworkPool,
     NodeTimeout,
     SshConfig,
     WheelFolder,
@@ -41,6 +42,7 @@ def create(
     timeout: NodeTimeout = NODE_S,
     yes: Yes = False,
     dry_run: DryRun = False,
+    network_pool: NetworkPool = None,
 ) -> None:
     """Install meshswarm on hosts over SSH, and make a cluster of them.
 
@@ -60,6 +62,7 @@ def create(
         docker=docker,
         runtimes=checked_runtimes(runtime),
         addresses=address or (),
+        pool=network_pool or "",
     )
     create_cluster(options_of(ctx, None), hosts, cluster, managers, chosen)
 

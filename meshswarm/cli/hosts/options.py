@@ -6,6 +6,16 @@ from typing import Annotated
 import typer
 
 from meshswarm.cli.terminal.options import Seconds, seconds_of
+from meshswarm.model.addresses import DEFAULT_POOL, check_pool
+
+
+def _pool_of(text: str) -> str:
+    try:
+        check_pool(text)
+    except ValueError as error:
+        raise typer.BadParameter(f"write an IPv4 range such as {DEFAULT_POOL}: {error}") from error
+    return text
+
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Carry out the plan without asking.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")]
@@ -54,6 +64,16 @@ Addresses = Annotated[
         metavar="HOST[:PORT]",
         help="The address at which the others reach a host. Give one for each, in their order.",
         show_default="found out",
+    ),
+]
+NetworkPool = Annotated[
+    str | None,
+    typer.Option(
+        "--network-pool",
+        parser=_pool_of,
+        metavar="RANGE",
+        help="Give containers their addresses from this range. No host may have a route into it.",
+        show_default=DEFAULT_POOL,
     ),
 ]
 NodeTimeout = Annotated[

@@ -35,6 +35,8 @@ class Choices:
     docker: bool = False
     runtimes: Sequence[str] = ()
     addresses: Sequence[str] = ()
+    pool: str = ""
+    """The range of addresses for the networks of a new cluster; empty for the default."""
     state: bytes = field(default=b"", repr=False)
     """The backup with which a new cluster begins, as `NewMember.state`."""
 
@@ -81,6 +83,7 @@ def form_cluster(
         runtimes=chosen.runtimes,
         begun=begun,
         state=chosen.state,
+        pool=chosen.pool,
     )
     if not agree(entry.plan, yes=chosen.yes, dry_run=chosen.dry_run):
         return None

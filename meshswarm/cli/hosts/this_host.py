@@ -48,8 +48,7 @@ def install(
     host = Host(Shell(), Passwords(ask_password, job.tell))
     refuse((host, reason) for reason in checks.against_install(host.facts, job.goal))
     planner = partial(steps.install, goal=job.goal)
-    lacks_docker = not (docker or host.facts.has_docker or host.facts.node)
-    warnings = ["Docker is missing: `--docker` installs it"] if lacks_docker else []
+    warnings = [*checks.cautions(host.facts), *checks.docker_cautions(host.facts, job.goal)]
     plan = Plan(steps={host.name: words_of(planner(host.facts))}, warnings=warnings)
     if agree(plan, yes=yes, dry_run=dry_run):
         host.carry_out(planner, job)

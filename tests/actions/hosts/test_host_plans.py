@@ -17,7 +17,11 @@ from meshswarm.actions.hosts.uninstall import (
     pools_left,
     removal,
 )
+from meshswarm.cli.backup.restore import ORIGIN
+from meshswarm.cluster.members import first_tokens
 from meshswarm.errors import Invalid
+from meshswarm.node import leave_request, roster_file
+from meshswarm.node.root_key import NUMBER_FILE
 from tests.support.builders import node, service, view
 from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
 
@@ -48,7 +52,6 @@ def test_settings_that_describe_no_node_are_not_taken_for_an_empty_host(settings
     ("installer", "system", "has_old", "packages"),
     [
         ("apt", "debian 13", False, ["python3", "iproute2"]),
-        ("apt", "ubuntu 22.04", True, ["python3.11", "iproute2"]),
         ("dnf", "rocky 9.5", True, ["python3.12", "iproute"]),
         ("dnf", "rhel 9.4", False, ["python3.12", "iproute"]),
         ("dnf", "fedora 43", False, ["python3", "iproute"]),
@@ -74,6 +77,9 @@ def test_each_system_gets_a_python_that_is_new_enough(installer, system, has_old
         (evolve(BARE, system="debian 11", has_old_python=True), "Python 3.11 or newer"),
         (evolve(EMPTY, installer="", programs=EMPTY.programs - {"nft"}), "for it: nftables"),
         (evolve(EMPTY, installer="dnf", system="rocky 9.5", has_docker=False), "for it: Docker"),
+        (evolve(BARE, system="ubuntu 22.04", has_old_python=True), "`do-release-upgrade`"),
+        (evolve(EMPTY, is_python_final=False), "install a final release"),
+        (evolve(EMPTY, is_docker_snap=True), "`snap remove docker"),
         (evolve(EMPTY, is_port_taken=True), "port 4747"),
         (evolve(EMPTY, has_data=True), "data of an earlier node"),
         (evolve(EMPTY, unit="[Service]\nUser=anna\n"), "would lose its User"),
@@ -168,10 +174,19 @@ def test_uninstall_refuses_the_state_of_a_node_whose_settings_it_does_not_find()
         assert [] == list(against_unknown_state(facts))
 
 
-@pytest.mark.parametrize("kept", [[], ["agent/volume-backups/shop/one", "postgres/base/1"]])
-def test_uninstall_deletes_only_the_nodes_own_folders(tmp_path, kept):
+@pytest.mark.parametrize(
+    "kept",
+    [
+        [],
+        ["agent/volume-backups/shop/one", "postgres/base/1"],
+        [".env", "dump.sql", "raft.copy/log", "raft.outdated-1.tar", "raft.tar.gz"],
+    ],
+)
+def test_uninstall_deletes_only_what_the_node_has_made(tmp_path, kept):
     data = tmp_path / "data"
-    for name in ("owner", "agent/process/x", "raft/log", "raft.outdated-1/log", *kept):
+    own = ["owner", "owner.new", "lock", "addresses", "node.log", "node.key", ORIGIN, NUMBER_FILE]
+    own += [roster_file.FILE, first_tokens.FILE, leave_request.REQUEST, leave_request.ANSWER]
+    for name in (*own, "agent/process/x", "raft/log", "raft.outdated-1/log", *kept):
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).touch()
     (step,) = removal(evolve(EMPTY, has_data=True), DATA, "clear")

@@ -17,7 +17,9 @@ from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
+from tests.support.firewalls import MANUAL, manual_lines
 from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
+from tests.support.wired import PLAIN
 
 JOB = Job(goal=GOAL, wheels=None, tell=ignore)
 WITH_DOCKER = NodeDescription(runtimes=(RuntimeKind.DOCKER,))
@@ -225,10 +227,9 @@ def servers(unreached=(), **facts):
     ]
 
 
-def plan(hosts, managers=3, addresses=(), begun=()):
-    return joining.plan_cluster(
-        hosts, JOB, name="shop", managers=managers, addresses=addresses, runtimes=(), begun=begun
-    )
+def plan(hosts, **options):
+    usual = {"name": "shop", "managers": 3, "addresses": (), "runtimes": (), "begun": ()}
+    return joining.plan_cluster(hosts, JOB, **usual | options)
 
 
 @pytest.mark.parametrize(("unreached", "subnet"), [((), "192.0.2"), (("192.",), "10.1.0")])
@@ -239,7 +240,9 @@ def test_each_host_gets_its_first_own_address_that_the_others_reach(unreached, s
 
 def test_only_managers_must_be_reached():
     hosts = servers(("192.0.2.3", "10.1.0.3"))
-    assert [True, False, False] == [one.is_manager for one in plan(hosts, 1).members.values()]
+    assert [True, False, False] == [
+        one.is_manager for one in plan(hosts, managers=1).members.values()
+    ]
     with pytest.raises(Conflict, match=r"root@c: the other hosts do not reach it at 192\.0\.2\.3"):
         plan(hosts)
 
@@ -270,6 +273,123 @@ def test_hosts_that_cannot_form_a_cluster_are_refused(facts, options, reason):
 def test_create_continues_only_a_cluster_that_this_user_has_begun():
     first = evolve(member_facts("a"), addresses=("10.0.0.1",))
     with pytest.raises(Conflict, match="belongs to another cluster, shop"):
-        plan([FakeHost(first)], 1)
-    assert {"root@a": []} == plan([FakeHost(first)], 1, begun=["c1"]).plan.steps
-    assert {"root@a": []} == plan([FakeHost(evolve(first, is_creating=True))], 1).plan.steps
+        plan([FakeHost(first)], managers=1)
+    assert {"root@a": []} == plan([FakeHost(first)], managers=1, begun=["c1"]).plan.steps
+    creating = FakeHost(evolve(first, is_creating=True))
+    assert {"root@a": []} == plan([creating], managers=1).plan.steps
+
+
+@pytest.mark.parametrize(
+    ("firewall", "first"), [("ufw", "ufw allow"), ("firewalld", "firewall-cmd")]
+)
+def test_the_plan_opens_a_firewall_as_the_manual_does(firewall, first):
+    (warning, _) = plan(servers(firewall=firewall)[:2], managers=1).plan.warnings
+    _, *lines, ipv6 = (line.strip() for line in warning.splitlines())
+    assert manual_lines("192.0.2.2", first).replace(".0/24", ".2").splitlines() == lines
+    command = ipv6.split("`")[1]
+    assert ("80,443" in command, f"`{command}`" in MANUAL.read_text()) == (True, True)
+
+
+WIDE = (("0.0.0.0/0", "eth0"), ("10.0.0.0/8", "eth1"))
+
+
+@pytest.mark.parametrize(
+    ("routes", "spare"),
+    [(WIDE, "172.28.0.0/14"), ((*WIDE, ("172.31.0.0/20", "eth0")), "198.18.0.0/15")],
+)
+def test_a_route_into_the_pool_is_refused_with_a_range_that_is_free(routes, spare):
+    with pytest.raises(Conflict, match=f"to 10.0.0.0/8 on eth1.*`--network-pool {spare}`"):
+        plan(servers(routes=routes))
+    planned = plan(servers(routes=routes), pool=spare).plan
+    assert 3 * [f"set network.pool to {spare}"] == [one[-2] for one in planned.steps.values()]
+    assert [] == planned.warnings
+
+
+def test_an_added_host_gets_the_pool_of_its_cluster_and_is_warned_of_a_route_into_it():
+    cluster = Cluster()
+    cluster.description = evolve(WITH_DOCKER, wire=evolve(PLAIN, pool="10.64.0.0/12"))
+    planned = add(cluster, servers(hostname="new", routes=WIDE, addresses=("10.0.0.9",))[0])
+    assert "set network.pool to 10.64.0.0/12" == planned.steps["root@new"][-2]
+    assert "the pool 10.64.0.0/12 overlaps its route to 10.0.0.0/8" in planned.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("address", "outer"),
+    [
+        ("203.0.113.7", "203.0.113.7"),
+        ("203.0.113.7:4747", "203.0.113.7"),
+        ("203.0.113.7:14747", ""),
+        ("10.1.0.1", ""),
+        ("a.example.org", ""),
+    ],
+)
+def test_an_address_behind_nat_is_offered_for_the_overlay_too(address, outer):
+    (member,) = plan(servers()[:1], managers=1, addresses=[address]).members.values()
+    assert outer == member.outer_address
+
+
+def without(*programs):
+    return EMPTY.programs - set(programs)
+
+
+ROCKY = {"installer": "dnf", "system": "rocky 9.7", "programs": without("restic", "btrfs")}
+
+
+@pytest.mark.parametrize(
+    ("facts", "ways_out"),
+    [
+        ({"programs": without("restic", "btrfs")}, []),
+        ({"restic_version": (0, 14), "nft_version": (1, 0)}, []),
+        ({"restic_version": (0, 12)}, ["it has 0.12: unpack"]),
+        ({"system": "ubuntu 22.04", "programs": without("restic")}, ["/usr/local/bin/restic"]),
+        (ROCKY, ["enable EPEL", "use Debian or Ubuntu"]),
+        ({"nft_version": (0, 9)}, ["nftables is older than 1.0"]),
+    ],
+)
+def test_the_plan_warns_of_what_a_system_cannot_do(facts, ways_out):
+    planned = plan(servers(**facts)[:1], managers=1).plan
+    assert all(way in one for way, one in zip(ways_out, planned.warnings, strict=True))
+    assert not ways_out or "restic" not in " ".join(planned.steps["root@a"])
+
+
+@pytest.mark.parametrize("facts", [ROCKY, {"restic_version": (0, 12)}])
+def test_a_restore_does_not_begin_on_hosts_that_cannot_fetch_its_data(facts):
+    with pytest.raises(Conflict, match="root@a: backups need restic"):
+        plan(servers(**facts), state=b"a backup")
+
+
+@pytest.mark.parametrize(
+    ("facts", "way_out"),
+    [({"is_docker_snap": True}, "snap remove"), ({**ROCKY, "has_docker": False}, "own repository")],
+)
+def test_a_docker_that_will_not_do_keeps_out_only_nodes_that_need_one(facts, way_out):
+    with pytest.raises(Conflict, match=way_out):
+        plan(servers(**facts))
+    assert 3 == len(plan(servers(**facts), runtimes=["process"]).members)
+
+
+@pytest.mark.parametrize(
+    ("facts", "way_out"),
+    [
+        ({"system": "ubuntu 22.04", "is_python_final": False}, "`do-release-upgrade`"),
+        ({"restic_version": (0, 12)}, "/usr/local/bin"),
+        ({"is_docker_snap": True}, "`snap remove docker"),
+        ({"is_docker_disabled": True}, "`systemctl enable docker`"),
+    ],
+)
+def test_a_node_on_an_unfit_system_is_still_upgraded_and_told_its_way_out(facts, way_out):
+    cluster = Cluster()
+    cluster.hosts[0].facts = evolve(member_facts("a"), **facts)
+    (warning,) = upgrade.plan_upgrade(cluster.hosts, GOAL, cluster.ask(health.health_of)).warnings
+    assert (warning.startswith("root@a: "), way_out in warning) == (True, True)
+    cluster.upgrade()
+    assert list("wbca") == cluster.restarted
+
+
+def test_an_upgrade_of_the_same_build_follows_a_system_that_has_got_another_python():
+    cluster = Cluster()
+    for host in cluster.hosts:
+        host.facts = installed(host.facts)
+    cluster.hosts[1].facts = evolve(cluster.hosts[1].facts, python_version="3.14")
+    cluster.upgrade()
+    assert (["b"], "py3.14") == (cluster.restarted, cluster.hosts[1].facts.running[-6:])

@@ -15,11 +15,13 @@ from attrs import evolve
 from meshswarm.answers import NodeStats
 from meshswarm.cli.doctor import gather_host as gathering
 from meshswarm.cli.doctor.disk_probe import file_system_of
+from meshswarm.cli.doctor.engine_checks import check_engine
 from meshswarm.cli.doctor.gather_engine import engine_facts
 from meshswarm.cli.doctor.gather_host import disk_facts, gather_host, port_user, running_pid
 from meshswarm.cli.doctor.host_facts import (
     EngineFacts,
     EngineProblem,
+    HostFacts,
     NoAnswer,
     PeerFacts,
     PortUser,
@@ -95,6 +97,13 @@ def test_an_engine_is_asked_for_its_version(tmp_path: Path) -> None:
         assert engine_facts("", os.environ) == EngineFacts(
             address=os.environ["DOCKER_HOST"], version="20.10.24"
         )
+
+
+def test_the_engine_of_the_snap_is_an_error_with_its_way_out(tmp_path: Path) -> None:
+    with FakeEngine(tmp_path / "engine.sock") as engine:
+        engine.info["DockerRootDir"] = "/var/snap/docker/common/var-lib-docker"
+        (finding,) = check_engine(HostFacts(engine=engine_facts("", os.environ)))
+    assert ("error", True) == (finding.level.value, "`snap remove docker" in finding.hint)
 
 
 def test_a_missing_stopped_or_closed_engine_is_told_apart(tmp_path: Path) -> None:

@@ -28,3 +28,8 @@ def rootless_socket(environment: Mapping[str, str]) -> str:
     """Return the address at which a rootless engine of this user listens."""
     folder = environment.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}"
     return f"unix://{folder}/docker.sock"
+
+
+def is_snap(root_dir: str) -> bool:
+    """Return whether an engine with this `DockerRootDir` is that of Ubuntu's snap."""
+    return root_dir.startswith("/var/snap/")

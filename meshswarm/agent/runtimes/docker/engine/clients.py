@@ -43,6 +43,8 @@ class Traits:
     api_version: str = "1.44"
     warnings: tuple[str, ...] = ()
     """The warnings that the engine reports of itself, as `docker info` prints them."""
+    root_dir: str = ""
+    """The folder with the engine's data."""
 
 
 def has_containerd_store(info: Mapping[str, Any]) -> bool:
@@ -62,6 +64,7 @@ def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
         api_version=api_version,
         knows_start_interval=not version_lt(api_version, START_INTERVAL_SINCE),
         warnings=tuple(str(text) for text in info.get("Warnings") or ()),
+        root_dir=str(info.get("DockerRootDir", "")),
     )
 
 
