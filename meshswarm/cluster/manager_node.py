@@ -210,7 +210,12 @@ class ManagerNode:
         )
         self.http_tunnels = HttpTunnels(self._endpoint)
         self.relay = Relay(
-            self.driver, self.sessions, self._heard, self._endpoint, self._membership.manager
+            self.driver,
+            self.sessions,
+            self._heard,
+            self._endpoint,
+            self._membership.manager,
+            self.proposals.read,
         )
 
     def _join(self, endpoint: Endpoint, epoch: int) -> None:

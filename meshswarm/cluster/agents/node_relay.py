@@ -1,6 +1,6 @@
 """Pass calls and streams on to the agent of a node: the manager's side of `mesh.node_links`."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.errors import Invalid, NotFound, Unavailable
@@ -22,7 +22,7 @@ class NodeRelay:
     """Registers the methods on the endpoint.
 
     `link_to` returns the link to a node that has its session here, and `server_of` the manager
-    that has the session of another node.
+    that has the session of another node. `catch_up` waits until `view` has all that is committed.
     """
 
     def __init__(
@@ -31,6 +31,7 @@ class NodeRelay:
         view: Callable[[], View],
         link_to: Callable[[NodeId], Link | None],
         server_of: Callable[[NodeId], Peer | None],
+        catch_up: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self.methods: dict[str, NodeMethod] = {}
         """The methods that are passed on, each with its allowed callers. Others are refused."""
@@ -38,29 +39,30 @@ class NodeRelay:
         self._view = view
         self._link_to = link_to
         self._server_of = server_of
+        self._catch_up = catch_up
         endpoint.on_call(WAY, self._way, roles=EVERYONE)
         endpoint.on_call(CALL, self._call, roles=EVERYONE)
         endpoint.on_stream(STREAM, self._stream, roles=EVERYONE)
 
     async def _way(self, request: Request) -> Reply:
-        node = self._node(request.body)
+        node = await self._node(request.body)
         return Reply(self._endpoint.id if self._link_to(node.id) else self._server(node).id)
 
     async def _call(self, request: Request) -> Reply:
-        link, method, body = self._next_hop(request)
+        link, method, body = await self._next_hop(request)
         return await link.call(Lane.BULK, method, body, request.payloads, timeout_s=LONGEST_CALL_S)
 
     async def _stream(self, request: Request) -> AsyncIterator[Chunk]:
-        link, method, body = self._next_hop(request)
+        link, method, body = await self._next_hop(request)
         async with link.stream(Lane.BULK, method, body, request.payloads) as chunks:
             async for chunk in chunks:
                 yield chunk
 
-    def _next_hop(self, request: Request) -> tuple[Link, str, object]:
+    async def _next_hop(self, request: Request) -> tuple[Link, str, object]:
         """Check the request, and return the link, method and body that carry it on."""
         match request.body:
             case {"node": node_id, "method": str() as method, "body": body, **rest}:
-                node = self._node(node_id)
+                node = await self._node(node_id)
             case _:
                 raise Invalid("a request for an agent has a node, a method and a body")
         if method not in self.methods:
@@ -74,8 +76,11 @@ class NodeRelay:
         envelope = {"node": node.id, "method": method, "body": body, "forwarded": True}
         return self._endpoint.link(self._server(node)), request.method, envelope
 
-    def _node(self, node_id: object) -> Node:
-        node = self._view().nodes.get(NodeId(node_id)) if isinstance(node_id, str) else None
+    async def _node(self, node_id: object) -> Node:
+        key = NodeId(node_id if isinstance(node_id, str) else "")
+        if key not in self._view().nodes and self._catch_up is not None:
+            await self._catch_up()  # a manager that has just started is still applying its log
+        node = self._view().nodes.get(key)
         if node is None:
             raise NotFound(f"there is no node {node_id!r:.100}", hint="meshswarm node ls")
         _check_release(node, node.name)

@@ -4,7 +4,7 @@ A client asks any manager. This manager asks the one that serves the node's sess
 asks the agent. All of this uses the bulk lane.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from meshswarm.cluster.agents.last_heard import LastHeard
 from meshswarm.cluster.agents.node_relay import NodeRelay
@@ -45,6 +45,7 @@ class Relay:
         heard: LastHeard,
         endpoint: Endpoint,
         managers: Callable[[NodeId], Peer | None],
+        catch_up: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         self._driver = driver
         self._sessions = sessions
@@ -53,7 +54,7 @@ class Relay:
         self._managers = managers
         self._pipes: dict[tuple[NodeId, str], tuple[Link, str]] = {}
         self.nodes = NodeRelay(
-            endpoint, lambda: driver.feed.view, sessions.link_to, self._server_of
+            endpoint, lambda: driver.feed.view, sessions.link_to, self._server_of, catch_up
         )
         endpoint.on_stream("logs", self._logs, roles=USERS)
         endpoint.on_stream("pipe", self._pipe, roles=USERS)

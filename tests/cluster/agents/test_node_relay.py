@@ -1,6 +1,7 @@
 """Managers pass calls and streams on to agents, for those who may ask."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 from attrs import evolve
@@ -42,10 +43,11 @@ async def count(_request):
 
 
 @asynccontextmanager
-async def cluster(version=__version__, earlier=()):
+async def cluster(version=__version__, earlier=(), *, has_restarted=False):
     """Yield the links of worker w1 to m1 and m2, and the id of worker w2, which m2 serves.
 
-    `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay.
+    `version` is that of w2. The managers in `earlier` run release 0.2, which has no relay. A
+    manager that `has_restarted` has not applied its log yet.
     """
     pairs = {name: keys.generate() for name in ("m1", "m2", "w1", "w2")}
     roles = {"m": PeerRole.MANAGER, "w": PeerRole.WORKER}
@@ -56,6 +58,11 @@ async def cluster(version=__version__, earlier=()):
         for name, one in versions.items()
     ]
     view = build_view(View(), nodes=nodes)
+    views = dict.fromkeys(("m1", "m2"), View() if has_restarted else view)
+
+    async def catch_up(name):
+        views[name] = view
+
     m1, m2, w1, w2 = ends = [
         Endpoint(pair, name=name, incarnation=1, listen="127.0.0.1:0", peers=[*peers.values()])
         for name, pair in pairs.items()
@@ -67,7 +74,13 @@ async def cluster(version=__version__, earlier=()):
         second = evolve(peers["m2"], address=m2.address)
         for name, manager in (("m1", m1), ("m2", m2)):
             if name not in earlier:
-                relay = NodeRelay(manager, lambda: view, manager.accepted, lambda _: second)
+                relay = NodeRelay(
+                    manager,
+                    partial(views.get, name),
+                    manager.accepted,
+                    lambda _: second,
+                    partial(catch_up, name),
+                )
                 relay.methods.update(METHODS)
         serve_call(w2, "echo", echo)
         serve_stream(w2, "echo", count)
@@ -97,6 +110,14 @@ async def test_the_first_manager_refuses_what_the_caller_may_not_ask(method, err
         link = await reach(managers[:1], other)
         with pytest.raises(error):
             await link.call(method, "w9", timeout_s=30)
+
+
+async def test_a_manager_that_has_just_started_does_not_deny_that_a_node_exists():
+    async with cluster(has_restarted=True) as (managers, other):
+        link = await reach(managers, other)
+        assert await link.call("echo", "w1", timeout_s=30) == Reply("w1", ())
+        with pytest.raises(NotFound, match="there is no node"):
+            await reach(managers, "unknown")
 
 
 async def test_a_node_of_an_earlier_release_is_named():
