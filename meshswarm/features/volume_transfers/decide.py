@@ -1,4 +1,4 @@
-"""Plan a move of a volume: which volumes go with it, and whether their tasks fit on the target."""
+"""Plan a move of a volume: which volumes go with it, whether their tasks fit, and when to try."""
 
 from collections.abc import Iterator
 
@@ -7,12 +7,13 @@ from attrs import frozen
 from meshswarm.control.scheduling.filters import granted, refusal
 from meshswarm.control.scheduling.loads import load_of, more_of
 from meshswarm.control.ties.groups import groups_in
-from meshswarm.control.volumes.host_volumes import data_for
+from meshswarm.control.volumes.host_volumes import data_for, is_lost
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import is_path, is_shared
-from meshswarm.model.node import Node
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on, places_of, refuse_path, refuse_slot, slot_of
 from meshswarm.store.versions import WITH_TRANSFERS, is_earlier
@@ -48,6 +49,17 @@ class _Resident:
         anchors = (self.spec.task.anchor_service, other.spec.task.anchor_service)
         is_beside = self.slot == other.slot and (other.name in anchors or self.name in anchors)
         return is_beside or other.name in self.group or bool(self.volumes & other.volumes)
+
+
+def is_due(view: View, row: VolumeTransfer) -> bool:
+    """Return whether the transfer's agent should make an attempt now.
+
+    Attempts are counted, so none is spent on a source that restarts. It returns, or counts as down.
+    """
+    if row.worker is None or is_lost(view, row.worker):
+        return False
+    source = view.nodes.get(row.source) if row.phase.is_open and row.source != row.worker else None
+    return source is None or source.state is not NodeState.SUSPECT
 
 
 def holder_of(view: View, volume: str) -> NodeId:

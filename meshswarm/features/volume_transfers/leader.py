@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from meshswarm.cluster.consensus.driver import Driver
-from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import MeshswarmError
+from meshswarm.features.volume_transfers.decide import is_due
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
@@ -39,7 +39,7 @@ class TransferReminders:
                 rows = unfinished(self._driver.feed.view)
                 async with asyncio.TaskGroup() as group:
                     for row in rows if self._driver.core.leads else ():
-                        if row.worker and not is_lost(self._driver.feed.view, row.worker):
+                        if row.worker and is_due(self._driver.feed.view, row):
                             group.create_task(self._remind(row.worker, row), name="reminder")
                 with suppress(TimeoutError):
                     async with asyncio.timeout(REPEAT_S if rows else None):

@@ -9,7 +9,7 @@ from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.control.explain.why import why
 from meshswarm.control.volumes.transfers import STALL_MS
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
-from meshswarm.features.volume_transfers.decide import holder_of, plan_move
+from meshswarm.features.volume_transfers.decide import holder_of, is_due, plan_move
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.node import Node, NodeState
@@ -114,6 +114,22 @@ def test_all_users_stop_and_start_on_the_target_and_can_move_back(db: Service) -
     world.step()
     world.copying(back).step()
     assert ["n1", "n1"] == world.places()
+
+
+def test_no_attempt_is_spent_while_the_source_is_away_but_not_down() -> None:
+    world = World().copying()
+    assert is_due(world.view, world.row)
+    world.silent[N1.name] = 3_000
+    world.settle()
+    assert (NodeState.SUSPECT, TransferPhase.COPYING) == (
+        world.view.nodes[N1.id].state,
+        world.row.phase,
+    )
+    assert not is_due(world.view, world.row)
+    assert is_due(world.view, evolve(world.row, phase=TransferPhase.UNDOING))
+    world.silent.clear()
+    world.settle()
+    assert is_due(world.view, world.row)
 
 
 def test_a_drained_node_can_be_emptied() -> None:
