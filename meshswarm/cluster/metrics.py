@@ -10,6 +10,8 @@ from attrs import frozen
 KEPT = 1_000
 """How many durations of each kind are kept."""
 
+NOTICEABLE_S = 0.01
+
 
 @frozen(kw_only=True)
 class Quantiles:
@@ -50,6 +52,22 @@ class Largest:
         self.recent.add(duration)
         if duration > self.max:
             self.max = duration
+
+
+class Delays:
+    """The last `KEPT` delays of one kind, each with its end. One thread adds them at a time."""
+
+    def __init__(self) -> None:
+        self._ring: deque[tuple[float, float]] = deque(maxlen=KEPT)
+
+    def add(self, length_s: float, now_s: float) -> None:
+        """Add a delay that has just ended, unless it is too short to matter."""
+        if length_s >= NOTICEABLE_S:
+            self._ring.append((now_s, length_s))
+
+    def since(self, time_s: float) -> list[float]:
+        """Return the lengths of the delays that ended after this time."""
+        return [length_s for end_s, length_s in list(self._ring) if end_s > time_s]
 
 
 class DriverMetrics:

@@ -16,6 +16,7 @@ from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus.apply_thread import ApplyThread
 from meshswarm.cluster.consensus.delayed_sends import DelayedSends
 from meshswarm.cluster.consensus.early_apply import EarlyApply
+from meshswarm.cluster.consensus.election_notes import ElectionNotes
 from meshswarm.cluster.consensus.leader_fitness import LeaderFitness
 from meshswarm.cluster.consensus.loss_notes import INCOMPLETE, LossNotes
 from meshswarm.cluster.consensus.state_hash import RollingHash
@@ -84,6 +85,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._now = self._loop.time
         self._notices = DelayedSends(self._catch_up, self._loop)
+        self._elections = ElectionNotes(journal.disk, settings, self._now)
         self._has_input = False
         self._is_turn_ending = False
         self.snapshots = Snapshots(
@@ -140,6 +142,7 @@ class Driver:
             self._pump()
 
     def _tick(self, lag_s: float) -> None:
+        self._elections.ticked(lag_s)
         self.fitness.look(lag_s)
         self.core.tick()
         self._give_up_waiting()
@@ -262,6 +265,7 @@ class Driver:
         confirmed. Waiting for the end of the turn would only delay the answers.
         """
         self._has_input = True
+        self._elections.heard(message.from_)
         self._carefully(self.core.step, message)
         if self.core.is_settled:
             self._pump()
@@ -331,6 +335,8 @@ class Driver:
 
     def lost_contact(self, peer: NodeId | None) -> None:
         """Note that the connection to a peer broke; see `RaftCore.lost_contact`."""
+        if peer is not None:
+            self._elections.broke(peer)
         self._carefully(self.core.lost_contact, peer)
 
     # --- roles --------------------------------------------------------------------------------
@@ -341,6 +347,7 @@ class Driver:
 
     def _note_role(self) -> None:
         status = self.core.status()
+        self._elections.led_by(status.leader)
         log.info(
             "role changed node=%s role=%s term=%d leader=%s",
             status.id,

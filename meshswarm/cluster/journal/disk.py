@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshswarm.cluster.journal.mark import SyncFailed
-from meshswarm.cluster.metrics import Recent
+from meshswarm.cluster.metrics import Delays, Recent
 from meshswarm.errors import Corrupt, NoRoom
 
 log = logging.getLogger("meshswarm.journal")
@@ -78,11 +78,14 @@ class Working:
 
     def __init__(self) -> None:
         self.since_s: float | None = None
+        self.past = Delays()
 
     def __enter__(self) -> None:
         self.since_s = time.monotonic()
 
     def __exit__(self, *_: object) -> None:
+        if (since_s := self.since_s) is not None:
+            self.past.add((now_s := time.monotonic()) - since_s, now_s)
         self.since_s = None
 
 
@@ -147,6 +150,10 @@ class DiskWatch:
         """How long the present operation has taken; 0 if the disk does nothing."""
         since_s = self.working.since_s
         return 0.0 if since_s is None else time.monotonic() - since_s
+
+    def slowest_s(self, within_s: float) -> float:
+        """Return the length of the longest operation that lasts or has ended within this time."""
+        return max([self.stalled_s, *self.working.past.since(time.monotonic() - within_s)])
 
     @property
     def free_bytes(self) -> int:
