@@ -1,10 +1,12 @@
 """The house rules, as tests: sizes, names, layering, and what must not be in the tree."""
 
 import ast
+import functools
 import graphlib
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import grimp
@@ -22,6 +24,7 @@ FUNCTION_LINES_MAX = 70
 CHANGE_WIDTH_MAX = 122
 
 
+@functools.cache
 def texts() -> list[Path]:
     """Every file that we wrote, except this one, which must name what it forbids."""
     top = [path for path in ROOT.iterdir() if path.suffix in (".md", ".toml")]
@@ -48,12 +51,20 @@ def test_the_changelog_has_one_line_for_each_change() -> None:
     assert [] == [line for line in lines if len(line) > CHANGE_WIDTH_MAX]
 
 
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements at every depth. `ast.walk` would also visit every expression."""
+    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for statement in getattr(node, block, ()):
+            yield statement
+            yield from statements_in(statement)
+
+
 def test_functions_stay_readable() -> None:
     """A function aims at 40 lines; past 70 it is a file of its own."""
     too_long = [
         f"{path}:{node.lineno} {node.name}"
         for path in SOURCES
-        for node in ast.walk(ast.parse((ROOT / path).read_text()))
+        for node in statements_in(ast.parse((ROOT / path).read_text()))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES_MAX
     ]
@@ -137,7 +148,8 @@ def test_the_tree_does_not_hold(what: str, pattern: str) -> None:
     found = [
         f"{path.relative_to(ROOT)}:{number}"
         for path in texts()
-        for number, line in enumerate(path.read_text(errors="replace").splitlines(), start=1)
+        if re.search(pattern, text := path.read_text(errors="replace"))
+        for number, line in enumerate(text.splitlines(), start=1)
         if re.search(pattern, line)
     ]
     assert [] == found, what

@@ -53,12 +53,16 @@ def words_of(line: str) -> list[str]:
     return words[1:]
 
 
+ROOT_COMMAND = get_command(app)
+"""Shared by the tests, since it keeps each command that it has made."""
+
+
 def parse(words: list[str]) -> None:
     """Parse the line as the program would, without running it.
 
     :raises typer.TyperException: if there is no such command, option or value.
     """
-    command = get_command(app)
+    command = ROOT_COMMAND
     context = command.make_context("meshswarm", words, obj=Options(connect=connect))
     while getattr(command, "commands", None):
         rest = [*context._protected_args, *context.args]

@@ -13,6 +13,7 @@ TROUBLE_MS = 10_000
 SEED = ("--seed", "4", "--ms", str(TROUBLE_MS))
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_itself_and_no_other() -> None:
     first, again, other = (run(seed, safety_ms=TROUBLE_MS) for seed in (3, 3, 4))
     assert first == again

@@ -60,12 +60,14 @@ class Bite:
     mistake: Callable[[pytest.MonkeyPatch], None]
     words: str
     is_wild: bool = False
+    first: int = 1
+    """The seed to try first: one that has shown the mistake, so that the test is short."""
 
 
 BITES = (
-    Bite(controllers.surges_without_limit, "two tasks|live tasks of"),
-    Bite(controllers.restores_something_else, "which was"),
-    Bite(controllers.counts_from_its_own_beginning, "ends differently|timed out"),
+    Bite(controllers.surges_without_limit, "two tasks|live tasks of", first=4),
+    Bite(controllers.restores_something_else, "which was", first=6),
+    Bite(controllers.counts_from_its_own_beginning, "ends differently|timed out", first=16),
     Bite(controllers.moves_without_a_budget, "lack a task", is_wild=True),
     Bite(controllers.moves_beside_what_runs_alone, "still runs on", is_wild=True),
     Bite(controllers.moves_on_and_on, "while .* still do", is_wild=True),
@@ -79,7 +81,8 @@ BITES = (
 @pytest.mark.parametrize("bite", BITES, ids=lambda bite: bite.mistake.__name__)
 def test_a_mistake_of_the_controllers_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None:
     bite.mistake(monkeypatch)
-    runs = (run(seed, safety_ms=TROUBLE_MS, is_wild=bite.is_wild) for seed in range(1, SEEDS + 1))
+    seeds = (bite.first, *range(1, SEEDS + 1))
+    runs = (run(seed, safety_ms=TROUBLE_MS, is_wild=bite.is_wild) for seed in seeds)
     found = next((one.violation for one in runs if one.violation is not None), "nothing found")
     assert re.search(bite.words, found)
 

@@ -15,14 +15,17 @@ from tests.support.set_world import TWO_COPIES, A, B, C, SetWorld
 AT_REST = SetWorld.with_db(TWO_COPIES).view
 
 
-def _commands(row: VolumeSet) -> st.SearchStrategy[Command]:
-    """Return commands about this set. Most are of its present revision and takeover."""
+def _commands(row: VolumeSet) -> tuple[st.SearchStrategy[Command], ...]:
+    """Return the kinds of commands about this set. Most are of its present revision and takeover.
+
+    A test picks one kind first: `one_of` would examine all of them anew at each step.
+    """
     key, nodes = st.just(row.id), st.sampled_from([row.owner, B.id, C.id, A.id])
     number, revision = (st.sampled_from([n, n, n, n - 1]) for n in (row.takeovers, row.revision))
     names = st.sampled_from([f"{row.revision}-7-0", "1-6-0", "", *(one.name for one in row.kept)])
     changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
     report = {"id": key, "node_id": nodes, "revision": revision, "takeover": number}
-    return st.one_of(
+    return (
         st.builds(sets.BeginTakeover, id=key, kind=st.sampled_from(TakeoverKind), target=nodes),
         st.builds(sets.ReportStandby, **report, snapshot=names, state=st.sampled_from(CopyState)),
         st.builds(sets.SwitchOwner, id=key, takeover=number, node_id=nodes),
@@ -66,7 +69,8 @@ def _check(before: VolumeSet, after: VolumeSet) -> None:
 def test_any_commands_leave_a_sound_set(data: st.DataObject) -> None:
     view, (key,) = AT_REST, AT_REST.volume_sets
     for _ in range(data.draw(st.integers(10, 40), label="steps")):
-        command = data.draw(_commands(before := view.volume_sets[key]))
+        kinds = _commands(before := view.volume_sets[key])
+        command = data.draw(kinds[data.draw(st.sampled_from(range(len(kinds))), label="kind")])
         assert decode_command(encode_command(command)) == command
         assert 0 < len(in_words(command, view)) <= MAX_LENGTH
         applied = commit(view, command)

@@ -53,6 +53,7 @@ def test_an_older_view_does_not_change_when_a_newer_one_is_made() -> None:
     assert before == encode_view(HERE)
 
 
+@pytest.mark.slow
 def test_a_large_view_is_encoded_in_small_slices_sorted_by_key() -> None:
     services = [service(f"s{number}", replicas=0) for number in range(20_000)]
     large = view([N1], services, [])
