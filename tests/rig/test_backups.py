@@ -11,7 +11,6 @@ import pytest
 
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
-from tests.support.restic_keys import use_cheap_key
 from tests.support.seeds import sampled
 from tools.rig.fleet import fleet
 
@@ -88,7 +87,6 @@ def site():
         made.inside("files", "echo one > /path/note; touch /cache/warm")
         (passphrase := hosts.folder / "passphrase").write_text("correct horse\n")
         made.must("enable", str(made.repository), f"--passphrase-file={passphrase}", "--keep=1")
-        use_cheap_key(made.repository, "correct horse")
         made.must("enable", "--schedule=off", "--drill=off")
         made.first_tasks = made.task("db"), made.task("files")
         made.must("run")
