@@ -68,11 +68,11 @@ BITES = (
     Bite(controllers.surges_without_limit, "two tasks|live tasks of", first=4),
     Bite(controllers.restores_something_else, "which was", first=6),
     Bite(controllers.counts_from_its_own_beginning, "ends differently|timed out", first=16),
-    Bite(controllers.moves_without_a_budget, "lack a task", is_wild=True),
-    Bite(controllers.moves_beside_what_runs_alone, "still runs on", is_wild=True),
-    Bite(controllers.moves_on_and_on, "while .* still do", is_wild=True),
-    Bite(controllers.forgets_where_data_is, "its data is on", is_wild=True),
-    Bite(controllers.leaves_dead_nodes_tasks, "not settled", is_wild=True),
+    Bite(controllers.moves_without_a_budget, "lack a task", is_wild=True, first=23),
+    Bite(controllers.moves_beside_what_runs_alone, "still runs on", is_wild=True, first=9),
+    Bite(controllers.moves_on_and_on, "while .* still do", is_wild=True, first=9),
+    Bite(controllers.forgets_where_data_is, "its data is on", is_wild=True, first=3),
+    Bite(controllers.leaves_dead_nodes_tasks, "not settled", is_wild=True, first=12),
     Bite(tasks.starts_successors_at_once, "still runs", is_wild=True),
 )
 
@@ -81,7 +81,7 @@ BITES = (
 @pytest.mark.parametrize("bite", BITES, ids=lambda bite: bite.mistake.__name__)
 def test_a_mistake_of_the_controllers_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None:
     bite.mistake(monkeypatch)
-    seeds = (bite.first, *range(1, SEEDS + 1))
+    seeds = dict.fromkeys((bite.first, *range(1, SEEDS + 1)))
     runs = (run(seed, safety_ms=TROUBLE_MS, is_wild=bite.is_wild) for seed in seeds)
     found = next((one.violation for one in runs if one.violation is not None), "nothing found")
     assert re.search(bite.words, found)

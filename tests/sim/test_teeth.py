@@ -73,14 +73,15 @@ BITES = (
         (Fault.CLOG, Fault.HAND_OVER),
         first=2,
     ),
-    Bite(elections.tells_commits_to_laggards, "commits|no leader", (Fault.STORM, *CUTS), first=4),
+    Bite(elections.tells_commits_to_laggards, "commits|no leader", (Fault.STORM, *CUTS)),
     Bite(elections.deposed_leader_goes_on, "lead term|two leaders|was told", CUTS, first=2),
     Bite(
         elections.transfers_to_laggards,
         "without committed",
         (Fault.HAND_OVER, Fault.CLOG, Fault.SLOW_DISK, *CUTS),
+        first=2,
     ),
-    Bite(logs.keeps_what_conflicts, "the leader holds|than others|another did", CUTS),
+    Bite(logs.keeps_what_conflicts, "the leader holds|than others|another did", CUTS, first=3),
     Bite(
         logs.cuts_what_matches,
         "which is committed|acknowledges entry|only .* hold",
@@ -147,7 +148,9 @@ BITES = (
 @pytest.mark.parametrize("bite", BITES, ids=lambda bite: bite.mistake.__name__)
 def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None:
     bite.mistake(monkeypatch)
-    found = (bite.runs(seed).violation for seed in (bite.first, *range(1, SEEDS + 1)))
+    found = (
+        bite.runs(seed).violation for seed in dict.fromkeys((bite.first, *range(1, SEEDS + 1)))
+    )
     assert re.search(bite.words, next((one for one in found if one is not None), "nothing found"))
 
 
