@@ -1,0 +1,90 @@
+"""The backup repository of release 0.4 is listed, and each of its parts is restored whole.
+
+`tests/cluster/test_released_data.py` says what the repository holds, and how it was made.
+"""
+
+import asyncio
+import hashlib
+import io
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from meshswarm.actions.backups.saved_state import saved_state
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.features.backup import repository
+from meshswarm.features.backup.agent.fetching import Fetcher
+from meshswarm.features.backup.file import BackupReader
+from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.restic import Restic
+from meshswarm.model.backup import PLAN, PartKind, Restore
+from meshswarm.model.backup_messages import Repository
+from meshswarm.model.volume_transfer import staged_name
+from meshswarm.store.view_encoding import view_of_slices, view_slices
+from tests.support.released_data import PASSPHRASE, last_state, unpack_volumes
+from tests.support.volume_files import facts_of
+
+pytestmark = pytest.mark.engines  # CI installs restic for the tests with this marker
+
+STATE = (97, "c4e8b212653e85e46103996ef5e6125f")
+"""The last log entry in the saved state, and the fingerprint that release 0.4 printed for it."""
+
+
+@pytest.fixture
+def restic(tmp_path):
+    unpack_volumes("0.4", tmp_path, "repository", "files")
+    access = Repository(url=str(tmp_path / "repository"), password=PASSPHRASE.encode())
+    return Restic(access, tmp_path / "work")
+
+
+@pytest.fixture(scope="module")
+def view(tmp_path_factory):
+    """The last state of the cluster that made the backup."""
+    return asyncio.run(last_state("0.4", tmp_path_factory.mktemp("data")))
+
+
+async def test_the_nodes_keep_their_key_and_list_each_part(restic, view, tmp_path):
+    plan, (backup,) = view.backup_plans[PLAN], view.backups.values()
+    keys = tmp_path / "repository" / "keys"
+    before = sorted(keys.iterdir())
+    opened = await repository.open_for(restic, plan.series)
+    assert (opened.repository_id, opened.is_new) == (plan.repository_id, False)
+    assert sorted(keys.iterdir()) == before
+    listed = await repository.snapshots(Restic(opened.repository, restic.folder))
+    assert {(one.id[:8], one.backup, one.is_state) for one in listed} == {
+        (part.snapshot, backup.id, part.kind is PartKind.STATE) for part in backup.parts
+    }
+
+
+async def test_the_state_comes_back_whole(restic, view):
+    saved = await saved_state(restic.repository, None)
+    reader = BackupReader(io.BytesIO(saved.file), Secret.passphrase(PASSPHRASE.encode()))
+    state = view_of_slices(reader.slices())
+    digest = hashlib.blake2b(b"".join(view_slices(state)), digest_size=16).hexdigest()
+    assert ([saved.backup], (state.index, digest)) == (list(view.backups), STATE)
+
+
+async def test_volumes_paths_and_images_come_back_whole(restic, view, tmp_path):
+    (backup,), (image,) = view.backups.values(), view.images.values()
+    parts = tuple(one for one in backup.parts if one.kind is not PartKind.STATE)
+    names = [one.name for one in parts if one.kind is PartKind.DATA]
+    folders = {name: str(tmp_path / "restored" / Path(name).name) for name in names}
+    row = Restore(
+        id="r", title="t", backup=backup.id, node_id="n", attempt=1, parts=parts, folders=folders
+    )
+    blobs = set()
+
+    async def adopt(folder):
+        digests = (hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.iterdir())
+        blobs.update(f"sha256:{digest}" for digest in digests)
+
+    async def has_room(what, data_bytes):
+        assert data_bytes > 0, what
+
+    data, space = VolumeData(None, "c", "n", "n1"), SimpleNamespace(require=has_room)
+    await Fetcher(data=data, space=space, adopt_blobs=adopt).fetch(restic, row)
+    for name in ("shop_data", "shop_uploads", "media"):
+        staged = Path(staged_name(str(tmp_path / "restored" / name), row.staging))
+        assert facts_of(staged) == facts_of(tmp_path / "files" / name)
+    assert blobs == {blob.digest for blob in image.manifest.blobs()}

@@ -1,0 +1,105 @@
+"""The volume pools of release 0.4 are used as they are, by the owner and by its standby.
+
+`tests/cluster/test_released_data.py` says what the pools hold, and how they were made.
+"""
+
+import asyncio
+import subprocess
+from contextlib import closing, suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import docker
+import pytest
+
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.features.standby.agent.btrfs.asides import Asides
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.owner import Owner
+from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.model.node import NodeRole
+from tests.support.released_data import last_state, unpack_volumes
+from tests.support.volume_files import facts_of
+
+pytestmark = pytest.mark.docker
+
+CLUSTER_ID, VOLUME = "ttnd3jsv64gel", "shop_data"
+
+COPIED = "3-7-1798450655066"
+"""The last snapshot that the standby has fetched."""
+
+
+@pytest.fixture
+def released(tmp_path):
+    """Yield the set's row, the pools of its owner and its standby, and the engine's client."""
+    unpack_volumes("0.4", tmp_path, "pools", "files")
+    (row,) = asyncio.run(last_state("0.4", tmp_path / "data")).volume_sets.values()
+    settings = AgentSettings(
+        volume_pool_dir=str(tmp_path / "pools"), volume_pool_max_bytes=256 << 20
+    )
+
+    def pool_of(node_id):
+        me = AgentIdentity(
+            node_id=node_id,
+            name=node_id,
+            role=NodeRole.WORKER,
+            cluster_id=CLUSTER_ID,
+            incarnation=1,
+        )
+        return BtrfsPool(settings, me, lambda _: {}, None, lambda: None)
+
+    pools = pool_of(row.owner), pool_of(row.standbys[0].node_id)
+    with closing(docker.from_env(use_context=False)) as engine:
+        yield row, *pools, engine
+        with suppress(docker.errors.NotFound):
+            engine.api.remove_volume(VOLUME)
+    for pool in pools:
+        pool._engine.close()
+        if pool.root.is_mount():
+            subprocess.run(["umount", "--lazy", pool.root], check=True)
+
+
+def shown_by(engine):
+    """Return the folder that the engine's volume shows."""
+    return Path(engine.volumes.get(VOLUME).attrs["Options"]["device"])
+
+
+async def test_both_pools_open_whole_and_go_on_with_differences(released, tmp_path):
+    row, primary, standby, engine = released
+    written = {one.name: facts_of(one) for one in (tmp_path / "files").iterdir()}
+    kept = [one.name for one in row.kept]
+
+    def in_snapshot(pool, name):
+        return facts_of(pool.root / "sets" / row.id / "snapshots" / name / "data/volumes" / VOLUME)
+
+    snapshots = frozenset({*kept, COPIED})
+    assert Contents(epoch=3, snapshots=snapshots) == await primary.contents(row.id)
+    assert Contents(snapshots=snapshots) == await standby.contents(row.id)
+    for pool in (primary, standby):
+        assert written["kept"] == in_snapshot(pool, kept[0])
+        assert written[VOLUME] == in_snapshot(pool, COPIED)
+    (aside,) = (await Asides(primary).listed(SimpleNamespace())).body
+    assert written["aside"] == facts_of(primary.root / "asides" / aside["id"] / "volumes" / VOLUME)
+
+    owner = Owner(row.owner, primary, lambda: {row.id: row}, int)
+    assert await owner.work(row) is None, "the owner has nothing to change or to report"
+    assert written[VOLUME] == facts_of(shown_by(engine))
+    assert "shop" == engine.volumes.get(VOLUME).attrs["Labels"]["team"]
+
+    (shown_by(engine) / "upgraded").write_text("written after the upgrade")
+    latest = facts_of(shown_by(engine))
+    holding = {"revision": row.revision, "snapshots": sorted(snapshots)}
+    poll = {"node_id": row.standbys[0].node_id, "sets": {row.id: holding}}
+    newest = (await owner.answer_poll(SimpleNamespace(body=poll))).body[row.id]["newest"]
+    async with primary.sending(row.id, newest, COPIED) as pieces:
+        difference = b"".join([piece async for piece in pieces])
+    assert len(difference) < 2_000, "the volume has 100,000 bytes"
+
+    async def arriving():
+        yield difference
+
+    await standby.receive(row.id, newest, COPIED, arriving())
+    await standby.begin(row.id, row.epoch + 1, newest)
+    await standby.attach(row.id, VOLUME, adopts=False, must_exist=True)
+    assert shown_by(engine).is_relative_to(standby.root)
+    assert latest == facts_of(shown_by(engine))
