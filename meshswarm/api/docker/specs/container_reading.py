@@ -24,7 +24,7 @@ LEAST_INTERVAL_NS = 1_000_000
 _COMPONENT = "[a-z0-9]++(?:(?:__|[._]|-++)[a-z0-9]++)*+"
 _IMAGE = re.compile(
     r"(?:(?:[\w.-]+|\[[\w:.]+\])(?::[0-9]+)?/)?"  # the registry
-    rf"(?P<path>{_COMPONENT}(?:/{_COMPONENT})*+)(?::\w[\w.-]{{0,127}})?"
+    rf"(?P<path>{_COMPONENT}(?>(?:/{_COMPONENT})*))(?::\w[\w.-]{{0,127}})?"
     r"(?:@(?:sha256:[0-9a-f]{64}|sha384:[0-9a-f]{96}|sha512:[0-9a-f]{128}))?",
     re.ASCII,
 )
