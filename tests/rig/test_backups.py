@@ -139,7 +139,7 @@ def test_an_emptied_volume_pushes_no_good_backup_out(site):
     saved, (good,) = site.inside("files", LOOK), site.dev.rows("backup", "ls")
     site.inside("files", "rm /data/big")
     for _ in range(2):
-        assert "t_uploads has lost most of its size" in site.must("run")
+        assert "t_uploads on a has lost most of its size" in site.must("run")
     assert [one["name"] for one in site.dev.rows("backup", "ls")][1:] == [good["name"]]
     assert site.restic("snapshots", "--json").count("data=t_uploads") == 2
     assert good["name"] in site.backup("restore", "t_files", "--yes").stderr

@@ -34,8 +34,9 @@ async def _led(
     tmp_path: Path, settings: ClusterSettings = FAST
 ) -> AsyncIterator[tuple[Managers, Manager, list[Manager]]]:
     async with managers(tmp_path, settings=settings) as cluster:
+        first = await cluster.leads()
+        await first.propose(_put("before"))  # outlasts a change of the leader
         leader = await cluster.leads()
-        await _propose(leader, "before")
         yield cluster, leader, [member for member in cluster.members if member is not leader]
 
 
