@@ -181,6 +181,11 @@ def chaos(arguments: Sequence[str]) -> int:
     return run("-m", "tools.chaos", *arguments)
 
 
+def servers(arguments: Sequence[str]) -> int:
+    """Raise servers with systemd, and open a shell beside them; `servers -h` has the options."""
+    os.execv(PYTHON, [str(PYTHON), "-m", "tools.rig.servers", *arguments])
+
+
 def fuzz(arguments: Sequence[str]) -> int:
     """Feed garbage to what reads bytes: `fuzz TARGET --seconds N`; `fuzz -h` lists the targets."""
     probe = [str(PYTHON), "-c", "import atheris"]
@@ -203,6 +208,7 @@ JOBS: dict[str, Callable[[Sequence[str]], int]] = {
         bench,
         sim,
         chaos,
+        servers,
         fuzz,
     )
 }

@@ -12,9 +12,10 @@ ROOT = Path(__file__).parents[2]
 
 
 def released(directory: Path, commit: str) -> Path:
-    """The source of the release, unpacked into this directory."""
+    """The source of the release, unpacked into this directory. It can install itself on hosts."""
+    parts = ("meshswarm", "config", "pyproject.toml")
     archive = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", commit, "meshswarm"], capture_output=True, check=False
+        ["git", "-C", str(ROOT), "archive", commit, *parts], capture_output=True, check=False
     )
     if archive.returncode:
         give_up = pytest.fail if os.environ.get("CI") else pytest.skip

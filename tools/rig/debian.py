@@ -1,4 +1,4 @@
-"""The files of Debian's newest suite, built once into the user's cache folder.
+"""The files of Debian, built once into the user's cache folder; by default its newest suite.
 
     own_mounts()                     # nothing that this process mounts outlives it
     with mounted(layer("vm", ("openssh-server",))) as root:
@@ -88,17 +88,23 @@ def unshare(namespaces: int) -> None:
 # --- building -------------------------------------------------------------------------------------
 
 
+def bootstrap(root: Path, suite: str) -> None:
+    """Fill the folder with the smallest system of this suite, whose apt reaches the mirror."""
+    require({"debootstrap": "debootstrap"})
+    (root / "etc/dpkg/dpkg.cfg.d").mkdir(parents=True)
+    (root / "etc/dpkg/dpkg.cfg.d/no-sync").write_text("force-unsafe-io\n")
+    call("debootstrap", "--variant=minbase", suite, root, _mirror())
+    for file in APT_SETTINGS.iterdir():
+        if file.is_file() and b"Acquire" in file.read_bytes():
+            shutil.copy(file, root / file.relative_to("/"))
+
+
 def base() -> Path:
     """Return the folder with a whole system that has the packages of `BASE`."""
 
     def build(root: Path) -> None:
-        require({"debootstrap": "debootstrap"})
-        call("debootstrap", "--variant=minbase", SUITE, root, _mirror())
-        for file in APT_SETTINGS.iterdir():
-            if file.is_file() and b"Acquire" in file.read_bytes():
-                shutil.copy(file, root / file.relative_to("/"))
-        (root / "etc/dpkg/dpkg.cfg.d/no-sync").write_text("force-unsafe-io\n")
-        _install(root, BASE)
+        bootstrap(root, SUITE)
+        install(root, BASE)
 
     return cached("base", BASE, build)
 
@@ -108,7 +114,7 @@ def layer(name: str, packages: Sequence[str]) -> Path:
 
     def build(folder: Path) -> None:
         with mounted(changes=folder) as root:
-            _install(root, packages)
+            install(root, packages)
 
     return cached(name, (stamp_of(base()), *packages), build)
 
@@ -129,16 +135,18 @@ def python_version() -> str:
     return (base() / "usr/bin/python3").readlink().name.removeprefix("python")
 
 
-def cached(name: str, inputs: Sequence[str], build: Callable[[Path], None]) -> Path:
+def cached(
+    name: str, inputs: Sequence[str], build: Callable[[Path], None], cache: Path = CACHE
+) -> Path:
     """Return the cache's folder for these inputs. `build` fills it the first time.
 
     Other inputs get another folder, because a run of another source tree may be using this one.
     """
     digest = hashlib.sha256("\n".join(inputs).encode()).hexdigest()
-    folder = CACHE / f"{name}-{digest[:12]}"
+    folder = cache / f"{name}-{digest[:12]}"
     stamp = folder.with_suffix(".stamp")
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / f"{name}.lock").open("w") as lock:
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder.exists() and stamp.exists()):
             stamp.unlink(missing_ok=True)
@@ -164,25 +172,23 @@ def _mirror() -> str:
     return mirrors[0]
 
 
-def _install(root: Path, packages: Sequence[str]) -> None:
+def install(root: Path, packages: Sequence[str], *options: str) -> None:
+    """Install packages in a tree, with further options for apt, and start none of their daemons."""
     no_daemons = root / "usr/sbin/policy-rc.d"
     no_daemons.write_text("#!/bin/sh\nexit 101\n")
     no_daemons.chmod(0o755)
     for file in BORROWED:
         (root / file.lstrip("/")).unlink(missing_ok=True)
         shutil.copy(file, root / file.lstrip("/"))
-    call("mount", "-t", "proc", "proc", root / "proc")
-    call("mount", "--rbind", "/dev", root / "dev")
-    try:
-        for command in (*_apt(packages), ("apt-get", "clean")):
-            inside(root, *command)
-    finally:
-        call("umount", "--lazy", root / "proc", root / "dev")
+    mounting = 'mount -t proc proc "$0/proc"; mount --rbind /dev "$0/dev"; exec "$@"'
+    for command in (*_apt([*options, *packages]), ("apt-get", "clean")):
+        call("unshare", "--mount", "sh", "-ec", mounting, root, *_entering(root), *command)
     no_daemons.unlink()
 
 
 def _apt(packages: Sequence[str]) -> list[tuple[str, ...]]:
-    quiet = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
+    waiting = "--option=DPkg::Lock::Timeout=600"
+    quiet = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq", waiting)
     return [(*quiet, "update"), (*quiet, "install", "--yes", "--no-install-recommends", *packages)]
 
 
@@ -210,7 +216,11 @@ def mounted(*layers: Path, changes: Path | None = None) -> Iterator[Path]:
 
 def inside(root: Path, *command: str | Path) -> str:
     """Run a program of the tree, without this machine's variables, and return its output."""
-    return call("chroot", root, "env", "-i", f"PATH={PATH}", "HOME=/root", *command)
+    return call(*_entering(root), *command)
+
+
+def _entering(root: Path) -> tuple[str | Path, ...]:
+    return ("chroot", root, "env", "-i", f"PATH={PATH}", "HOME=/root")
 
 
 def call(*command: str | Path) -> str:

@@ -92,15 +92,25 @@ class Rig:
         _run("ip", "netns", "add", switch)
         _run("ip", "-n", switch, "link", "add", "bridge", "type", "bridge")
         _run("ip", "-n", switch, "link", "set", "bridge", "up")
-        for number, host in enumerate(self.hosts, start=1):
-            own, port = self.namespace(host), f"port{number}"
-            _run("ip", "netns", "add", own)
-            cable = ["link", "add", "eth0", "netns", own, "type", "veth", "peer", "name", port]
-            _run("ip", *cable, "netns", switch)
-            _run("ip", "-n", switch, "link", "set", port, "master", "bridge", "up")
-            _run("ip", "-n", own, "link", "set", "lo", "up")
-            _run("ip", "-n", own, "addr", "add", f"{self.address(host)}/24", "dev", "eth0")
-            _run("ip", "-n", own, "link", "set", "eth0", "up")
+        for host in self.hosts:
+            self._connect(host)
+
+    def _connect(self, host: str) -> None:
+        switch, own, port = self.namespace(SWITCH), self.namespace(host), self._port(host)
+        card = f"52:54:00:99:00:{self.hosts.index(host) + 1:02x}"
+        _run("ip", "netns", "add", own)
+        cable = ["link", "add", "eth0", "address", card, "netns", own, "type", "veth"]
+        _run("ip", *cable, "peer", "name", port, "netns", switch)
+        _run("ip", "-n", switch, "link", "set", port, "master", "bridge", "up")
+        _run("ip", "-n", own, "link", "set", "lo", "up")
+        _run("ip", "-n", own, "addr", "add", f"{self.address(host)}/24", "dev", "eth0")
+        _run("ip", "-n", own, "link", "set", "eth0", "up")
+
+    def renew_network(self, host: str) -> None:
+        """Give a host that is off a new network namespace, as a boot gives it a new kernel."""
+        _run("ip", "-n", self.namespace(SWITCH), "link", "delete", self._port(host))
+        _run("ip", "netns", "del", self.namespace(host))
+        self._connect(host)
 
     def namespace(self, host: str) -> str:
         """The name of the host's network namespace."""
@@ -234,8 +244,10 @@ class Rig:
         _run(*inside, verb, "INPUT", "-s", self.address(source), "-j", action)
 
     def _set_port(self, host: str, state: str) -> None:
-        port = f"port{self.hosts.index(host) + 1}"
-        _run("ip", "-n", self.namespace(SWITCH), "link", "set", port, state)
+        _run("ip", "-n", self.namespace(SWITCH), "link", "set", self._port(host), state)
+
+    def _port(self, host: str) -> str:
+        return f"port{self.hosts.index(host) + 1}"
 
     # --- disks ------------------------------------------------------------------------------------
 
@@ -317,9 +329,24 @@ def remove(run: str) -> None:
 
 def remove_groups(name: str) -> None:
     """Remove a control group and those below it from every hierarchy; nothing may run in them."""
-    for top in (CONTROL_GROUPS, *CONTROL_GROUPS.iterdir()):
+    for top in (CONTROL_GROUPS, *CONTROL_GROUPS.iterdir(), *own_groups()):
         for folder, _, _ in os.walk(top / name.lstrip("/"), topdown=False):
             _remove_group(Path(folder))
+
+
+def own_groups() -> list[Path]:
+    """Return this process's control group in each hierarchy, below which it can make further ones.
+
+    Version 2 alone has controllers only below a group without processes, so there it is the top.
+    """
+    if (CONTROL_GROUPS / "cgroup.controllers").exists():
+        return [CONTROL_GROUPS]
+    rows = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    folders = (
+        CONTROL_GROUPS / (controllers.removeprefix("name=") or "unified") / path.lstrip("/")
+        for _, controllers, path in rows
+    )
+    return [folder for folder in folders if folder.is_dir()]
 
 
 def _remove_group(folder: Path) -> None:
