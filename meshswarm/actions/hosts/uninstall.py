@@ -77,9 +77,11 @@ def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:
     """
     steps = []
     if facts.unit:
-        script = (
-            f"systemctl disable --now meshswarm\nrm -rf {UNIT}.d {UNIT}\nsystemctl daemon-reload"
-        )
+        # A node that has left ends with an error, which would keep systemd `degraded`.
+        script = f"""systemctl disable --now meshswarm
+if systemctl is-failed --quiet meshswarm; then systemctl reset-failed meshswarm; fi
+rm -rf {UNIT}.d {UNIT}
+systemctl daemon-reload"""
         steps.append(Step("stop the node, and remove its service", script))
     if facts.node is not None:
         steps.append(Step("remove the node's containers, networks and rules", clear))
