@@ -1,60 +1,66 @@
-"""The tutorial's own commands and files on three empty servers, and then a restore on new ones.
+"""The tutorial's own commands and files on three empty servers, and what users do next.
 
-Only what needs the internet is replaced: addresses, images, the package index and the authority.
-The test does by itself what the page asks for in prose: it sets DNS, waits, and pulls the plug.
+Only what needs the internet is replaced: the domain, the bucket and the authority. The test does by
+itself what the page asks for in prose: it sets DNS, waits, and pulls the plug. The tests of this
+file build on each other.
 """
 
-import json
+import logging
 import os
+import pty
 import re
 import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
-from attrs import define
+from attrs import Factory, define
 
 from meshswarm.cli.manual import read_pages
-from tests.support import python_image
 from tests.support.dev import eventually
-from tests.support.http_entry import TRAEFIK, Authority, authority, connected, put_traefik
-from tests.support.ssh_hosts import LAPTOP, Servers, fetch_wheels, servers
-from tools.rig import postgres, s3
-from tools.rig.engine import SUITE_VARIABLE
+from tests.support.http_entry import Authority, authority, connected, get, load
+from tests.support.servers import all_ready, database_node, has_whole_copy, reporting
+from tools.rig import s3
+from tools.rig.rig import SUBNET
+from tools.rig.servers import disks
+from tools.rig.servers.kept import RELEASES
+from tools.rig.servers.server import LAPTOP
+from tools.rig.servers.site import Site, raised
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.engines,
-    pytest.mark.traefik,
-    pytest.mark.skipif(SUITE_VARIABLE in os.environ, reason="sshd and wheels take a network"),
-]
+pytestmark = [pytest.mark.servers, pytest.mark.engines, pytest.mark.traefik]
 
-NAMES = ("a", "b", "c")
-DOMAIN = "shop.test"
+log = logging.getLogger(__name__)
+
+NAMES = tuple(RELEASES)
+DOMAIN, FLOATING = "shop.test", f"{SUBNET}.100"
 BLOCK = re.compile(r"(?:Save this as `(\S+)`:\n\n)?^```\w*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 def sections(topic: str) -> dict[str, list[tuple[str, str]]]:
     """Return a page's blocks by heading: each has its file's name, or "" if it has commands."""
-    _, *parts = re.split(r"^## (?:\d+\. )?(.*)$", read_pages()[topic], flags=re.MULTILINE)
+    _, *parts = re.split(r"^###? (?:\d+\. )?(.*)$", read_pages()[topic], flags=re.MULTILINE)
     return dict(zip(parts[::2], map(BLOCK.findall, parts[1::2]), strict=True))
 
 
 @define
 class Reader:
-    """Somebody who follows the manual on the laptop."""
+    """Somebody who follows the manual on the laptop, and answers its questions with yes."""
 
-    hosts: Servers
+    site: Site
     pebble: Authority
     replaced: dict[str, str]
     folder: Path
-    followed: list[str]
+    followed: list[str] = Factory(list)
+    saved_rows: list[str] = Factory(list)
+    """The visits that the backup has."""
+    first_certificate: bytes | None = None
 
     def follow(self, heading: str, topic: str = "tutorial") -> str:
-        """Save the files of a section and run its commands. Return their standard output."""
+        """Save the files of a section and run its commands. Return all that they print."""
         self.followed.append(heading)
         output = ""
         for file, block in sections(topic)[heading]:
@@ -69,16 +75,18 @@ class Reader:
         return output
 
     def _shell(self, commands: str) -> str:
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        own = {"PATH": path, "CURL_HOME": str(self.hosts.laptop), "no_proxy": "*"}
-        done = subprocess.run(
-            ["bash", "-evc", f"{commands}pwd"],
-            cwd=self.folder,
-            env=self.hosts.environment() | own,
-            input="",
-            stdout=subprocess.PIPE,
-            text=True,
-        )
+        keyboard, terminal = pty.openpty()
+        with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(terminal, "rb") as typed:
+            keys.write(b"y\n")
+            done = subprocess.run(
+                ["bash", "-evc", f"{commands}pwd"],
+                cwd=self.folder,
+                env=self.site.variables,
+                stdin=typed,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+            )
         sys.stderr.write(done.stdout)
         assert 0 == done.returncode, commands
         output, _, folder = done.stdout.rstrip().rpartition("\n")
@@ -88,14 +96,14 @@ class Reader:
     def resolve(self, *names: str) -> None:
         """Let curl try these servers for the domain in this order, and trust the authority."""
         (root,) = self.pebble.trust.get_ca_certs(binary_form=True)
-        (roots := self.hosts.laptop / "root.pem").write_text(ssl.DER_cert_to_PEM_cert(root))
-        addresses = ",".join(map(self.hosts.rig.address, names))
+        (roots := self.site.home / "root.pem").write_text(ssl.DER_cert_to_PEM_cert(root))
+        addresses = ",".join(self.site[name].address for name in names)
         settings = f'resolve "{DOMAIN}:443:{addresses}"\ncacert {roots}\nno-progress-meter\n'
-        (self.hosts.laptop / ".curlrc").write_text(settings)
+        (self.site.home / ".curlrc").write_text(settings)
 
     def certificate(self, name: str) -> bytes | None:
         """Return the domain's certificate on this server, or None if it has no valid one."""
-        address = (self.hosts.rig.address(name), 443)
+        address = (self.site[name].address, 443)
         with suppress(OSError), closing(connected(address, DOMAIN, self.pebble.trust, 5)) as made:
             return made.sock.getpeercert(binary_form=True)
         return None
@@ -103,86 +111,130 @@ class Reader:
     def rows(self) -> list[str]:
         """Return the times of all visits, or none while the database does not answer."""
         psql = ("psql", "-U", "postgres", "-Atc", "table visits order by 1")
-        return self.hosts.try_("exec", "shop_db", "--", *psql).stdout.splitlines()
+        return self.site.try_("exec", "shop_db", "--", *psql).stdout.splitlines()
 
-    def listed(self, *command: str) -> list[dict]:
-        return json.loads(self.hosts.run(*command, "-o", "json"))
-
-    def database_node(self) -> str:
-        (node,) = {one["node"] for one in self.listed("ps", "shop_db") if one["state"] == "running"}
-        return node
+    def holders(self) -> list[str]:
+        """Return the servers whose kernels have the floating address."""
+        return [one for one in NAMES if f" {FLOATING}/" in self.site.rig.run(one, "ip", "address")]
 
 
-def put_public_images(hosts: Servers) -> None:
-    """Give the servers the images that real ones would pull."""
-    postgres.put_image(*hosts.engines.values())
-    put_traefik(hosts.laptop, *(one.url for one in hosts.engines.values()))
+@pytest.fixture(scope="module")
+def first_reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
+    assert s3.install() is None
+    with (
+        raised(**{name: disks.fresh(release) for name, release in RELEASES.items()}) as site,
+        s3.server(site.rig.address(LAPTOP)) as storage,
+        authority(tmp_path_factory.mktemp("pebble"), site.rig.address(LAPTOP), 80) as pebble,
+    ):
+        replaced = {
+            "shop.example.org": DOMAIN,
+            "10.0.0.100": FLOATING,
+            "s3:https://s3.example.com/shop": storage.repository("shop"),
+            **{f"{name}=...": f"{name}={value}" for name, value in storage.login.items()},
+            "entry enable\n": f"entry enable {' '.join(pebble.options)}\n",
+        }
+        yield Reader(site, pebble, replaced, site.home)
 
 
 @pytest.fixture
-def reader(tmp_path: Path) -> Iterator[Reader]:
-    if obstacle := postgres.install() or s3.install():
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(obstacle)
-    wheels, python = fetch_wheels(tmp_path / "for-hosts"), python_image.pack(tmp_path, "pg8000")
-    with (
-        servers(*NAMES, has_jump_host=False) as hosts,
-        hosts.rig.entered(LAPTOP),
-        s3.server(hosts.rig.address(LAPTOP)) as storage,
-        authority(tmp_path, hosts.rig.address(LAPTOP), 80) as pebble,
-    ):
-        put_public_images(hosts)
-        python_image.put_image(hosts.engines["a"], python)
-        replaced = {
-            "shop.example.org": DOMAIN,
-            "s3:https://s3.example.com/shop": storage.repository("shop"),
-            **{f"{name}=...": f"{name}={value}" for name, value in storage.login.items()},
-            "postgres:17": postgres.IMAGE,
-            "python:3.13-slim": python_image.IMAGE,
-            "entry enable": f"entry enable --image={TRAEFIK} {' '.join(pebble.options)}",
-            "root@c": f"root@c --ssh-config={hosts.ssh_config} --wheels={wheels} --yes",
-        }
-        yield Reader(hosts, pebble, replaced, hosts.laptop, [])
+def reader(first_reader: Reader) -> Iterator[Reader]:
+    with reporting(first_reader.site):
+        yield first_reader
 
 
-def test_the_tutorials_app_survives_a_power_cut_and_the_loss_of_all_servers(reader: Reader) -> None:
-    hosts = reader.hosts
-    assert 3 == reader.follow("Create the cluster").count(" ready ")
+def test_three_empty_servers_become_a_cluster(reader: Reader) -> None:
+    created = reader.follow("Create the cluster")
+    assert ["ready"] * 3 == [one["state"] for one in reader.site.rows("node", "ls")]
+    assert 3 == created.count("install the package docker.io\n  ")
+
+
+def test_the_app_is_built_and_answers_over_https(reader: Reader) -> None:
     reader.follow("Write the app")
     reader.follow("Point the domain at the cluster")
     for name in NAMES:
-        reader.pebble.point(DOMAIN, hosts.rig.address(name))
+        reader.pebble.point(DOMAIN, reader.site[name].address)
     reader.resolve(*NAMES)
     reader.follow("Deploy")
     eventually(lambda: all(map(reader.certificate, NAMES)))
-    (certificate,) = set(map(reader.certificate, NAMES))
+    (reader.first_certificate,) = set(map(reader.certificate, NAMES))
     visit = reader.follow("Visit the app")
     assert all(words in visit for words in ("Visit number 1\n", '"GET / HTTP', "(1 row)"))
-    (saved,) = reader.rows()
+
+
+def test_the_backup_passes_its_drill(reader: Reader) -> None:
+    reader.saved_rows = reader.rows()
+    assert 1 == len(reader.saved_rows)
     assert "whole" in reader.follow("Back it up")
 
-    lost = reader.database_node()
+
+def test_the_database_survives_a_power_cut(reader: Reader) -> None:
+    site = reader.site
+    lost = database_node(site, "shop_db")
     reader.replaced["--kill a"] = f"--kill {lost}"
-    eventually(lambda: "whole" in hosts.run("volume", "ls"))
+    eventually(partial(has_whole_copy, site))
     assert "shop_db" in reader.follow("Check the standby")
-    hosts.rig.unplug(lost)
-    hosts.engines[lost].crash()
+    site[lost].cut_power()
     reader.resolve(lost, *(name for name in NAMES if name != lost))
-    eventually(lambda: [saved] == reader.rows())
+    eventually(lambda: reader.saved_rows == reader.rows())
     after = reader.follow("Pull the plug")
     assert all(words in after for words in ("Visit number 2\n", " down ", f"over from {lost}"))
-    successor = reader.database_node()
-    hosts.rig.plug(lost)
-    hosts.power_on(lost)
-    eventually(lambda: ["ready"] * 3 == [one["state"] for one in reader.listed("node", "ls")])
-    eventually(lambda: certificate == reader.certificate(lost))
-    assert (successor, 2) == (reader.database_node(), len(reader.rows()))
     assert [name for name, blocks in sections("tutorial").items() if blocks] == reader.followed
 
-    hosts.wipe()
-    put_public_images(hosts)
+    successor = database_node(site, "shop_db")
+    site.boot(lost)
+    eventually(partial(all_ready, site))
+    eventually(lambda: reader.first_certificate == reader.certificate(lost))
+    assert (successor, 2) == (database_node(site, "shop_db"), len(reader.rows()))
+
+
+def test_the_floating_address_leaves_a_drained_holder_on_debian_13(reader: Reader) -> None:
+    site = reader.site
+    reader.follow("One address that survives a host", "domains")
+
+    def is_settled() -> bool:
+        (row,) = site.rows("entry", "ls")["floating"]
+        return (reader.holders(), 2) == (row["holders"], len(row["spares"]))
+
+    for _ in range(2):  # only one server has Debian 12
+        eventually(is_settled)
+        eventually(partial(has_whole_copy, site))
+        (holder,) = reader.holders()
+        site.meshswarm("node", "drain", holder)
+        eventually(lambda: reader.holders() not in ([], [holder]))  # noqa: B023 - it is used now
+        site.meshswarm("node", "activate", holder)
+        if RELEASES[holder] == 13:
+            break
+    eventually(is_settled)
+    assert 200 == get((FLOATING, 443), DOMAIN, tls=reader.pebble.trust).status
+
+
+def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Reader) -> None:
+    site = reader.site
+    eventually(partial(has_whole_copy, site))
+    going, before = database_node(site, "shop_db"), len(reader.rows())
+    visit = partial(get, (FLOATING, 443), DOMAIN, tls=reader.pebble.trust, timeout_s=5)
+    with load(visit) as answers:
+        eventually(lambda: len(answers) > 10)
+        site[going].reboot()
+        eventually(partial(all_ready, site))
+        seen = len(answers)
+        eventually(lambda: [one.status for one in answers[seen:][-10:]] == [200] * 10)
+    numbers = [int(one.body.split()[-1]) for one in answers if one.status == 200]
+    log.info("visits: answered=%d failed=%d", len(numbers), len(answers) - len(numbers))
+    assert (before + 1, sorted(set(numbers))) == (numbers[0], numbers), "a number came twice"
+    assert numbers[-1] == len(reader.rows())
+    assert going != database_node(site, "shop_db")
+    eventually(partial(has_whole_copy, site))
+    assert "" == site[going].run("systemctl --failed --no-legend")
+
+
+def test_the_backup_brings_everything_back_on_new_servers(reader: Reader) -> None:
+    site = reader.site
+    site.replace(**{name: disks.with_docker(release) for name, release in RELEASES.items()})
     reader.follow("Restore on new hosts", "backup")
-    assert [saved] == reader.rows()
+    assert reader.saved_rows == reader.rows()
     eventually(lambda: all(map(reader.certificate, NAMES)))
     assert "Visit number 2\n" in reader.follow("Visit the app")
-    eventually(lambda: "whole" in hosts.run("volume", "ls"))
-    assert ({certificate}, 1) == (set(map(reader.certificate, NAMES)), reader.pebble.issued)
+    eventually(partial(has_whole_copy, site))
+    certificates = set(map(reader.certificate, NAMES))
+    assert ({reader.first_certificate}, 1) == (certificates, reader.pebble.issued)

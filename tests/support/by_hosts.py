@@ -17,6 +17,9 @@ LONGEST = (
 )
 """These start after the files with the marker `servers`. CI's table of files shows the order."""
 
+ON_SERVERS = ("tests/rig/test_over_ssh.py", "tests/rig/test_upgrade.py")
+"""They run one after the other, beside the tutorial. Each file's servers take 5 GB of memory."""
+
 
 def put_longest_first(items: list[pytest.Item]) -> None:
     """Sort the files, so that no long one begins when the others are done."""
@@ -41,6 +44,8 @@ class ByHosts(LoadScopeScheduling):
         file = nodeid.partition("::")[0]
         if file.startswith("tests/api/dashboard/"):
             return "browser"
+        if file in ON_SERVERS:
+            return "servers"
         is_apart = file.startswith(("tests/rig/", "tests/chaos/", "tests/features/backup/"))
         compares = file in ("tests/rig/test_engine.py", "tests/chaos/test_rig.py")
         return file if is_apart and not compares else "this machine"

@@ -9,8 +9,6 @@ from collections.abc import Generator
 
 import pytest
 
-MOVING_TO_SERVERS = ("test_tutorial.py", "test_over_ssh.py")
-
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)  # so it sees what pytest has made of `xfail`
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
@@ -42,7 +40,7 @@ def _refuse_skip_in_ci(report: pytest.TestReport | pytest.CollectReport) -> None
 def pytest_pycollect_makeitem(collector: pytest.Collector, name: str) -> Generator:
     """Refuse a function whose cases are all `long`. No option has deselected any case yet."""
     made = yield
-    if not made or collector.path.name in MOVING_TO_SERVERS:
+    if not made:
         return made
     cases = made if isinstance(made, list) else [made]
     if all(case.get_closest_marker("long") for case in cases):

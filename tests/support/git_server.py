@@ -12,6 +12,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import threading
 from base64 import b64decode
@@ -24,7 +25,9 @@ from socketserver import ThreadingTCPServer
 import pytest
 
 from meshswarm.features.git.program.keys import deploy_key, fingerprints
-from tests.support.ssh_hosts import UNPACKED, unpack_packages
+
+UNPACKED = Path(sys.prefix, "ssh-server")
+"""The files of sshd's packages. Installing them would add a service and a user to this machine."""
 
 VARIABLES = {"PATH": os.environ["PATH"], "HOME": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
 
@@ -219,7 +222,7 @@ def sshd_command(folder):
         pytest.skip("needs the package openssh-server")
     with Path(f"{UNPACKED}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        unpack_packages()
+        _unpack_sshd()
     # sshd needs a user of its own, which it gets in a mount namespace.
     (folder / "passwd").write_text("root:*:0:0::/:/bin/sh\nsshd:*:65534:65534::/:/bin/false\n")
     libraries = ":".join(map(str, UNPACKED.glob("usr/lib/*-linux-*")))
@@ -228,6 +231,19 @@ def sshd_command(folder):
     parts = UNPACKED.glob("usr/lib/openssh/sshd-*")  # from OpenSSH 9.8 on
     options = [f"-o{one.name.replace('-', '')}Path={one}" for one in parts]
     return [*words, UNPACKED / "usr/sbin/sshd", *options]
+
+
+def _unpack_sshd() -> None:
+    if UNPACKED.exists():
+        return
+    with tempfile.TemporaryDirectory(dir=UNPACKED.parent) as folder:
+        download = ["apt-get", "-qq", "download", "openssh-server", "libwrap0"]
+        if subprocess.run(download, cwd=folder, check=False).returncode != 0:
+            subprocess.run(["apt-get", "-qq", "update"], check=True)
+            subprocess.run(download, cwd=folder, check=True)
+        for package in Path(folder).glob("*.deb"):
+            subprocess.run(["dpkg", "--extract", package, f"{folder}/files"], check=True)
+        Path(folder, "files").rename(UNPACKED)
 
 
 def _data(content):

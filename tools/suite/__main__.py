@@ -40,7 +40,10 @@ CHECKS = (
 
 PACKAGES = Part("Debian's packages", ("tools/with_engine.py", "--install"))
 
-PREPARATIONS = (Part("other programs", ("-m", "tools.suite.programs")),)
+PREPARATIONS = (
+    Part("other programs", ("-m", "tools.suite.programs")),
+    Part("disks of servers", ("-m", "tools.rig.servers", "build")),
+)
 """What only the tests on hosts need. CI does this beside the tests that come before those."""
 
 LEFT_OUT = """\
@@ -94,7 +97,7 @@ def soaks(run: Run) -> None:
     by_hosts = ("-n", str(CORES), "--dist", "loadscope")
     run.do(
         PACKAGES,
-        *PREPARATIONS,
+        PREPARATIONS[0],
         Part("local tests", PYTEST, ("-n", str(CORES), *SPREAD, *examples)),
         Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and long")),
         simulator("ideal", 100),
