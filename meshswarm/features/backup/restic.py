@@ -52,6 +52,7 @@ HOW_TO_INSTALL = (
 
 _PASSED_ON = re.compile(r"PATH|HOME|SSL_CERT_(FILE|DIR)|(?i:(https?|no)_proxy)")
 _RETRY = re.compile(r"(.*) returned error, retrying after [^:]*: (.*)")
+_CONFIG = "Stat(<config/"
 _VANISHED = re.compile(r"no such file or directory$", re.IGNORECASE)
 _UNEXPLAINED = re.compile(r"error at (.*): it cannot be read")
 _REFUSED = re.compile(r"access key id|request signature|access denied", re.IGNORECASE)
@@ -235,6 +236,8 @@ class _Errors:
         since_s = self._retried.setdefault(retry[1], time.monotonic())
         if "context canceled" not in retry[2]:
             self._cause = retry[2]
+        if _CONFIG in retry[1] and (_ABSENT.search(retry[2]) or _REFUSED.search(retry[2])):
+            return True  # from 0.17 on, restic would repeat its first request for 15 minutes
         return time.monotonic() - since_s > RETRY_S
 
     @property
@@ -271,7 +274,8 @@ class _Errors:
             return Conflict(
                 f"the {locked[0]}", hint="a lock expires 30 minutes after its holder's end"
             )
-        if "unable to open config file" in text and _ABSENT.search(text):
+        is_opening = "unable to open config file" in text or _CONFIG in text
+        if is_opening and _ABSENT.search(text):
             return NotFound(f"there is no repository at {url}", details=[f"restic: {quote}"])
         if _DAMAGE.search(text):
             return Corrupt(

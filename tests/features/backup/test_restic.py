@@ -234,6 +234,22 @@ async def test_an_empty_bucket_of_b2_has_no_repository(restic, tmp_path, monkeyp
         await restic.read("cat", "config")
 
 
+@pytest.mark.parametrize(
+    ("answer", "kind", "words"),
+    [
+        ("The specified bucket does not exist", NotFound, "no repository"),
+        ("Access Denied.", Conflict, "refuses the login"),
+    ],
+)
+async def test_a_final_answer_of_the_storage_is_not_waited_out(
+    restic, tmp_path, monkeypatch, answer, kind, words
+):
+    said = f"Stat(<config/>) returned error, retrying after 1.1s: Stat: {answer}"  # from 0.17 on
+    stand_in(tmp_path, monkeypatch, f"echo '{said}' >&2; exec sleep 999")
+    with pytest.raises(kind, match=words):
+        await restic.read("cat", "config")
+
+
 async def test_only_a_backup_may_end_as_incomplete(restic, tmp_path, monkeypatch):
     stand_in(tmp_path, monkeypatch, "exit 3")
     assert await restic.output("backup", "file") == b""
