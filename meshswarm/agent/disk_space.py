@@ -1,6 +1,7 @@
-"""Measure the free space on the disks of the engine and of the data directory."""
+"""Measure the free space on the disks of the engine and of the data directory, and sync images."""
 
 import asyncio
+import logging
 import os
 import tempfile
 from collections.abc import Callable
@@ -11,7 +12,10 @@ from attrs import frozen
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.errors import Conflict
+from meshswarm.formats.linux_calls import syncfs
 from meshswarm.formats.wording import size
+
+log = logging.getLogger(__name__)
 
 RECOVERY = 1.25
 """A low disk recovers with this multiple of its threshold, so that it does not flap."""
@@ -52,6 +56,17 @@ def measured(path: Path) -> Disk | None:
     return Disk(path=path, device=device, free_bytes=free, total_bytes=total) if total else None
 
 
+def _sync_disk(folder: Path) -> None:
+    if not folder.exists():  # the engine runs in a virtual machine
+        return
+    # Only root may open the engine's folder. Its parent is usually on the same disk.
+    descriptor = os.open(folder if os.access(folder, os.R_OK) else folder.parent, os.O_RDONLY)
+    try:
+        syncfs(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 class DiskSpace:
     """Knows whether this node is low on disk space, and whether more data fits."""
 
@@ -71,6 +86,7 @@ class DiskSpace:
         self._settings, self._name, self._data_dir = settings, node_name, data_dir
         self._measure = measure
         self._calls = Calls("agent disks", 1)
+        self._syncs = Calls("image sync", 1)
         self._low: dict[int, str] = {}
 
     @property
@@ -126,6 +142,18 @@ class DiskSpace:
                     f"{size(disk.free_bytes)} are free and {size(least)} must stay free",
                     hint=hint,
                 )
+
+    async def sync_images(self) -> None:
+        """Make the engine's images durable.
+
+        Engines sync their record of a new image, but not its files. After a power cut they would
+        list an image with empty files, and never fetch it again.
+        """
+        if (root := self.image_root or self.engine_root) is not None:
+            try:
+                await self._syncs.run(_sync_disk, root)
+            except OSError as error:  # tasks can still start
+                log.warning("a power cut may damage new images: cannot sync %s: %s", root, error)
 
     def _threshold(self, disk: Disk) -> int:
         share = disk.total_bytes * self._settings.low_disk_percent // 100

@@ -1,7 +1,7 @@
-"""Make three calls of Linux that the Pythons of uv and conda lack. Each raises `OSError`.
+"""Make calls of Linux that Python may lack. Each raises `OSError`.
 
-Those Pythons are built for older systems. Where a function is missing, the C library is called.
-The fork server loads this module, so it imports little.
+The Pythons of uv and conda are built for older systems. Where a function is missing, the C library
+is called. The fork server loads this module, so it imports little.
 """
 
 import os
@@ -31,6 +31,11 @@ def memfd_create(name: str, flags: int = 0) -> int:
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, os.MFD_CLOEXEC | flags)
     return _call("memfd_create", name.encode(), 1 | flags)  # MFD_CLOEXEC
+
+
+def syncfs(descriptor: int) -> None:
+    """Make all writes to the file system of this descriptor durable."""
+    _call("syncfs", descriptor)
 
 
 def _call(function: str, *arguments: int | bytes | None) -> int:

@@ -170,9 +170,13 @@ class DockerRuntime:
         """Remove the cluster's networks that no container needs."""
         await self._networks.sweep()
 
-    def guard_pulls(self, require_space: Callable[[str], Awaitable[None]]) -> None:
-        """Let `require_space` refuse each pull, by raising `DiskLow`."""
-        self._images.require_space = require_space
+    def guard_pulls(
+        self,
+        require_space: Callable[[str], Awaitable[None]],
+        sync: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Let `require_space` refuse each pull, by raising `DiskLow`, and call `sync` after it."""
+        self._images.require_space, self._images.sync = require_space, sync
 
     async def version(self) -> str:
         """Return the engine's version; fail if it does not answer within 5 s."""

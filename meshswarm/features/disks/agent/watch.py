@@ -53,7 +53,7 @@ class DiskWatch:
         from meshswarm.features.disks.agent.engine_storage import EngineStorage
         from meshswarm.features.disks.agent.inventory import Inventory
 
-        cast("DockerRuntime", runtime).guard_pulls(self._space.require)
+        cast("DockerRuntime", runtime).guard_pulls(self._space.require, self._space.sync_images)
         storage = self._storage = EngineStorage(host, own_labels(me.cluster_id, me.node_id))
         inventory = Inventory(storage, runtime, self._records, me.name, self._space.outdated.set)
         serve_stream(endpoint, LIST_METHOD, inventory.listed)

@@ -64,6 +64,7 @@ class Transfer:
             with self._cache.expecting(image.manifest.blobs() if is_keeper else ()):
                 if loads:
                     image_id = await self._into_engine()
+                    await self._space.sync_images()
                     await self._store.publish(self.download.image, image_id)
                     self.image_id = image_id
                     self.settled.set()

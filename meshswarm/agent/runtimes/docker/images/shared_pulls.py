@@ -40,6 +40,7 @@ class Images:
     def __init__(self, engine: Engine, change: Callable[..., Awaitable[Any]], pulls: Calls) -> None:
         self._engine, self._change, self._pulls = engine, change, pulls
         self.require_space: Callable[[str], Awaitable[None]] | None = None
+        self.sync: Callable[[], Awaitable[None]] | None = None
         self.registries = Registries(engine.host)
         self._pulled_now: set[str] = set()
         self._pulling: weakref.WeakValueDictionary[str, asyncio.Lock] = (
@@ -131,6 +132,8 @@ class Images:
                     what = descriptions.image_for(image, platform)
                     message = f"the registry sent {image}, but the engine does not have {what}"
                     raise RuntimeFailure(Reason.PULL_FAILED, message)
+                if self.sync is not None:
+                    await self.sync()
                 self._note_pull(image, began_s)
         finally:
             given_up.set()

@@ -4,7 +4,6 @@ The structures are those of the kernel's `include/uapi/linux/btrfs.h`.
 """
 
 import asyncio
-import ctypes
 import fcntl
 import os
 import struct
@@ -17,7 +16,7 @@ from subprocess import DEVNULL, PIPE
 from attrs import frozen
 
 from meshswarm.agent.network.programs import find
-from meshswarm.formats.linux_calls import memfd_create
+from meshswarm.formats.linux_calls import memfd_create, syncfs
 
 PIECE_BYTES = 256 << 10
 QUOTED_BYTES = 400
@@ -111,8 +110,8 @@ def sync(folder: Path | int) -> None:
     if isinstance(folder, Path):
         with opened(folder) as descriptor:
             sync(descriptor)
-    elif ctypes.CDLL(None, use_errno=True).syncfs(folder) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    else:
+        syncfs(folder)
 
 
 @frozen
