@@ -4,9 +4,9 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from tools.rig import debian
+from tools.rig import debian, postgres
 from tools.rig.debian import CannotRun
-from tools.rig.vm import image, machines, steps
+from tools.rig.vm import image, machines
 from tools.rig.vm.steps import STEPS
 
 
@@ -20,19 +20,20 @@ def main(arguments: Sequence[str]) -> None:
         machines.remove()
         return
     files = image.built()
-    steps.wheels()  # the machines' network has no way out
+    image.wheels()  # the machines' network has no way out
+    if obstacle := postgres.install():
+        raise CannotRun(obstacle)
     if not given.steps:
         machines.remove()
     machines.connect(files)
     try:
-        for machine in machines.MACHINES:
-            machine.power_on(files)
         for name in given.steps or STEPS:
             with debian.timed(name):
                 STEPS[name]()
     finally:
         if given.keep:
-            login = f"nsenter -t {machines.A.pid()} -n ssh -F {machines.SSH_CONFIG} root@a"
+            holder = machines.MANAGER.pid() or machines.A.pid()
+            login = f"nsenter -t {holder} -n ssh -F {machines.SSH_CONFIG} root@a"
             print(f"rig: the machines run on; log in with: {login}", file=sys.stderr)
         else:
             machines.remove()

@@ -1,10 +1,12 @@
 """The disk of a virtual machine: the rig's files of Debian, with a kernel, systemd and sshd."""
 
 import shutil
+from collections.abc import Mapping
 from pathlib import Path
 
+import meshswarm
 from tools.rig import debian
-from tools.rig.debian import call
+from tools.rig.debian import PINS, call
 
 SYSTEM = ("systemd-sysv", "systemd-resolved", "udev", "dbus", "libpam-systemd", "kmod")
 PACKAGES = ("linux-image-cloud-amd64", *SYSTEM, "openssh-server", "btrfs-progs")
@@ -18,6 +20,7 @@ PROGRAMS = {
 
 DISK, KERNEL, KEY = "disk.raw", "vmlinuz", "key"
 DISK_SIZE = "12G"
+VENV = "/opt/meshswarm"
 
 ENABLED = ("systemd-networkd", "systemd-resolved", "ssh", "network-card")
 MASKED = (
@@ -42,7 +45,7 @@ def built() -> Path:
     """Return the folder with `DISK`, `KERNEL`, and the `KEY` with which root logs in."""
     debian.require(PROGRAMS)
     debian.own_mounts()
-    system = debian.layer("vm-system", PACKAGES)
+    system = _system()
 
     def build(folder: Path) -> None:
         call("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "rig", "-f", folder / KEY)
@@ -53,6 +56,56 @@ def built() -> Path:
 
     inputs = (debian.stamp_of(system), *ENABLED, *MASKED, *FILES.values())
     return debian.cached("vm-image", inputs, build)
+
+
+def with_meshswarm(disk: Path, files: Mapping[str, bytes]) -> None:
+    """Write a disk like that of `built`, with these files and with this source tree in `VENV`.
+
+    The unit `meshswarm` must be among the files. It starts at each boot. An installation in the
+    machine would take minutes under emulation.
+    """
+    public_key = (built() / f"{KEY}.pub").read_text()
+    with debian.mounted(_system(), _dependencies()) as root:
+        _configure(root, public_key)
+        package = f"{_site_packages()}/meshswarm"
+        source, compiled = Path(meshswarm.__file__).parent, shutil.ignore_patterns("__pycache__")
+        shutil.copytree(source, f"{root}{package}", ignore=compiled)
+        debian.inside(root, "python3", "-m", "compileall", "-q", package)
+        for name, content in files.items():
+            path = root / name.lstrip("/")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch(mode=0o600)
+            path.write_bytes(content)
+        debian.inside(root, "systemctl", "enable", "meshswarm")
+        call("mkfs.ext4", "-qF", "-d", root, disk, DISK_SIZE)
+
+
+def wheels() -> Path:
+    """Return the folder with the wheels that the hosts need. The first call downloads them."""
+    return debian.wheels("vm-wheels", "-r", PINS)
+
+
+def _system() -> Path:
+    return debian.layer("vm-system", PACKAGES)
+
+
+def _dependencies() -> Path:
+    """Return a layer with `VENV`, which has the pinned packages."""
+
+    def build(folder: Path) -> None:
+        with debian.mounted(changes=folder) as root:
+            debian.inside(root, "python3", "-m", "venv", "--without-pip", VENV)
+            for wheel in wheels().iterdir():
+                shutil.unpack_archive(wheel, f"{root}{_site_packages()}", "zip")
+            debian.inside(root, "python3", "-m", "compileall", "-q", _site_packages())
+
+    return debian.cached(
+        "vm-python", [debian.stamp_of(one) for one in (_system(), wheels())], build
+    )
+
+
+def _site_packages() -> str:
+    return f"{VENV}/lib/python{debian.python_version()}/site-packages"
 
 
 def _configure(root: Path, public_key: str) -> None:

@@ -1,11 +1,11 @@
 """Virtual machines under QEMU's emulation, on a bridge in a network namespace without a way out.
 
-    connect()                    # this process is on the bridge now, as the user's laptop
-    A.power_on(image); A.await_ssh()
+    connect(image)               # this process is on the bridge now, as the user's laptop
+    A.new_disk(image / DISK); A.power_on(); A.await_boot()
     A.run("systemctl is-system-running")
 
 The machines outlive this process until `remove` is called, and the next `connect` finds them.
-Only they and this process hold the namespace, so it ends with them.
+Only they, this process and the laptop's manager hold the namespace, so it ends with them.
 """
 
 import base64
@@ -13,9 +13,11 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from attrs import frozen
 
@@ -23,6 +25,8 @@ from tools.rig import debian
 from tools.rig.debian import CannotRun, call
 from tools.rig.rig import CLONE_NEWNET, set_namespace
 from tools.rig.vm.image import DISK, KERNEL, KEY
+
+T = TypeVar("T")
 
 FOLDER = debian.CACHE / "vm-run"
 SSH_CONFIG = FOLDER / "ssh_config"
@@ -54,10 +58,39 @@ Host *
 
 
 @frozen
-class Machine:
-    """One machine. `ssh -F SSH_CONFIG root@NAME` reaches it."""
+class Process:
+    """A process that outlives this one. Its files in `FOLDER` begin with its name."""
 
     name: str
+
+    def file(self, suffix: str) -> Path:
+        """Return the path of one of its files, such as `pid`."""
+        return FOLDER / f"{self.name}.{suffix}"
+
+    def pid(self) -> int | None:
+        """Return its process id, or None if it has ended."""
+        try:
+            pid = int(self.file("pid").read_text())
+            command = Path(f"/proc/{pid}/cmdline").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            return None
+        return pid if str(self.file("")) in command else None
+
+    def kill(self) -> None:
+        """Kill it without waiting. For a machine this is a power cut: its page cache is lost."""
+        if pid := self.pid():
+            os.kill(pid, signal.SIGKILL)
+
+    def power_off(self) -> None:
+        """Kill it, and wait until it has ended."""
+        self.kill()
+        wait_until(lambda: not self.pid(), f"{self.name} is off")
+
+
+@frozen
+class Machine(Process):
+    """One machine. `ssh -F SSH_CONFIG root@NAME` reaches it."""
+
     number: int
 
     @property
@@ -65,32 +98,30 @@ class Machine:
         """Return its IPv4 address."""
         return f"{SUBNET}.{self.number}"
 
-    def file(self, suffix: str) -> Path:
-        """Return the path of its `disk`, `console` or `pid`."""
-        return FOLDER / f"{self.name}.{suffix}"
+    def new_disk(self, original: Path) -> None:
+        """Switch it off, and give it a disk that begins as a copy of this file."""
+        self.power_off()
+        call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", original, self.file("disk"))
 
-    def pid(self) -> int | None:
-        """Return the process id of its QEMU, or None if it is off."""
-        try:
-            pid = int(self.file("pid").read_text())
-            command = Path(f"/proc/{pid}/cmdline").read_text()
-        except (FileNotFoundError, ProcessLookupError):
-            return None
-        return pid if str(self.file("disk")) in command else None
-
-    def power_on(self, image: Path) -> None:
-        """Start it, unless it runs. Its disk begins as a copy of the image."""
+    def power_on(self) -> None:
+        """Start it, unless it runs."""
         if self.pid():
             return
-        disk, tap = self.file("disk"), f"tap{self.number}"
-        if not disk.exists():
-            call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image / DISK, disk)
+        tap = f"tap{self.number}"
+        # Without write-back, qcow2 keeps no table in QEMU's memory, where a kill would lose it.
+        drive = f"file={self.file('disk')},if=none,id=disk,cache=unsafe,cache.writeback=off"
         call(
             *("qemu-system-x86_64", "-accel", "tcg", "-cpu", "qemu64,-svm", "-m", str(MEMORY_MB)),
             *("-nodefaults", "-display", "none", "-daemonize", "-pidfile", self.file("pid")),
-            *("-kernel", image / KERNEL, "-append", " ".join((*BOOT_OPTIONS, self._identity()))),
-            *("-drive", f"file={disk},if=none,id=disk,cache=unsafe"),
-            *("-device", "nvme,drive=disk,serial=disk", "-device", "virtio-rng-pci"),
+            *("-kernel", FOLDER / KERNEL, "-append", " ".join((*BOOT_OPTIONS, self._identity()))),
+            *(
+                "-drive",
+                drive,
+                "-device",
+                "nvme,drive=disk,serial=disk",
+                "-device",
+                "virtio-rng-pci",
+            ),
             *("-netdev", f"tap,id=lan,ifname={tap},script=no,downscript=no"),
             *("-device", f"virtio-net-pci,netdev=lan,mac=52:54:00:77:00:{self.number}"),
             *("-serial", f"file:{self.file('console')}"),
@@ -103,11 +134,9 @@ class Machine:
         credential = f"network.network.10-lan:{base64.b64encode(network.encode()).decode()}"
         return f"systemd.hostname={self.name} systemd.set_credential_binary={credential}"
 
-    def power_off(self) -> None:
-        """Cut its power, and wait until QEMU has ended."""
-        if pid := self.pid():
-            os.kill(pid, signal.SIGKILL)
-            wait_until(lambda: not self.pid(), f"{self.name} is off")
+    def await_boot(self) -> None:
+        """Wait until its sshd answers."""
+        wait_until(self.boot_id, f"{self.name} answers; see {self.file('console')}")
 
     def run(self, script: str) -> str:
         """Run lines of shell as root, and return their output. Raises `CannotRun` if one fails."""
@@ -125,10 +154,13 @@ class Machine:
 
 A, B = MACHINES = (Machine("a", 11), Machine("b", 12))
 
+MANAGER = Process("laptop")
+"""A manager that runs on this machine itself, at the address `LAPTOP`."""
+
 
 def connect(image: Path) -> None:
     """Move this process into the network of the machines that run, or into a new one."""
-    if pid := A.pid() or B.pid():
+    if pid := A.pid() or B.pid() or MANAGER.pid():
         with Path(f"/proc/{pid}/ns/net").open("rb") as network:
             set_namespace(network.fileno())
         return
@@ -136,6 +168,9 @@ def connect(image: Path) -> None:
     FOLDER.mkdir(mode=0o700)
     names = "".join(f"Host {one.name}\n    HostName {one.address}\n" for one in MACHINES)
     SSH_CONFIG.write_text(names + SSH_OPTIONS.format(key=image / KEY, folder=FOLDER))
+    shutil.copy(image / KERNEL, FOLDER)
+    for machine in MACHINES:
+        machine.new_disk(image / DISK)
     debian.unshare(CLONE_NEWNET)
     call("ip", "link", "set", "lo", "up")
     call("ip", "link", "add", "bridge", "up", "address", "52:54:00:77:00:01", "type", "bridge")
@@ -144,16 +179,28 @@ def connect(image: Path) -> None:
 
 def remove() -> None:
     """End the machines, and delete their disks."""
-    for machine in MACHINES:
-        machine.power_off()
+    for process in (*MACHINES, MANAGER):
+        process.power_off()
     if FOLDER.exists():
         shutil.rmtree(FOLDER)
 
 
-def wait_until(holds: Callable[[], object], goal: str) -> None:
-    """Poll until the condition holds. Raises `CannotRun` with the goal after `PATIENCE_S`."""
+def wait_until(look: Callable[[], T | None], goal: str, pause_s: float = 3) -> T:
+    """Poll until the result is true, and return it. Raises `CannotRun` after `PATIENCE_S`."""
     deadline = time.monotonic() + PATIENCE_S
-    while not holds():
+    while not (found := look()):
         if time.monotonic() > deadline:
             raise CannotRun(f"waited {PATIENCE_S:.0f} s in vain until {goal}")
-        time.sleep(3)
+        time.sleep(pause_s)
+    return found
+
+
+def expect(found: object, wanted: object) -> None:
+    """Raise `CannotRun` with both values if they differ."""
+    if found != wanted:
+        raise CannotRun(f"expected {wanted!r}, but found {found!r}")
+
+
+def report(text: str) -> None:
+    """Print figures of the current step."""
+    print(f"rig:   {'; '.join(text.splitlines())}", file=sys.stderr, flush=True)

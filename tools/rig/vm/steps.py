@@ -1,21 +1,30 @@
 """Use two servers as a user does, from install to uninstall. Each step checks its result.
 
-`a` is the manager and `b` the worker. The stack `shop` has `web` on both, and `db` on `b`.
+`a` is the manager and `b` the worker. The stack `shop` has `web` on both, and `db` on `b`. The
+steps of `power_cuts` follow, on a cluster of their own.
 """
 
 import shlex
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import manual_lines
-from tools.rig import answerer, debian, traffic
-from tools.rig.debian import PINS, CannotRun
-from tools.rig.vm import laptop
+from tools.rig import answerer, traffic
+from tools.rig.vm import image, laptop, power_cuts
 from tools.rig.vm.laptop import PORT, command, rows
-from tools.rig.vm.machines import FOLDER, MACHINES, SSH_CONFIG, A, B, Machine, wait_until
+from tools.rig.vm.machines import (
+    FOLDER,
+    MACHINES,
+    SSH_CONFIG,
+    A,
+    B,
+    Machine,
+    expect,
+    report,
+    wait_until,
+)
 
 PATIENT_NODE = {
     "RAFT_HEARTBEAT_MS": 3000,
@@ -36,9 +45,11 @@ DATA = "cd /var/lib/docker/volumes/shop_data/_data"
 
 
 def boot() -> None:
-    """Wait until both machines have started, with systemd and cgroup v2."""
+    """Start both machines, with systemd and cgroup v2."""
     for machine in MACHINES:
-        wait_until(machine.boot_id, f"{machine.name} answers; see {machine.file('console')}")
+        machine.power_on()
+    for machine in MACHINES:
+        machine.await_boot()
     for machine in MACHINES:
         expect(machine.run("stat --file-system --format %T /sys/fs/cgroup"), "cgroup2fs")
         machine.run("systemctl start docker")
@@ -154,6 +165,7 @@ STEPS: dict[str, Callable[[], None]] = {
     for step in (
         *(boot, firewall, create, root, deploy, encrypted, backup),
         *(reboot_worker, reboot_manager, upgrade, uninstall),
+        *power_cuts.STEPS,
     )
 }
 
@@ -192,21 +204,5 @@ def _of_nodes(key: str) -> list[object]:
     return [row[key] for row in sorted(rows("node ls"), key=lambda row: row["name"])]
 
 
-def wheels() -> str:
-    """Return the folder with the wheels that the hosts need. The first call downloads them."""
-    return str(debian.wheels("vm-wheels", "-r", PINS))
-
-
 def _over_ssh() -> str:
-    return f"--yes --timeout 15m --ssh-config {SSH_CONFIG} --wheels {wheels()}"
-
-
-def expect(found: object, wanted: object) -> None:
-    """Raise `CannotRun` with both values if they differ."""
-    if found != wanted:
-        raise CannotRun(f"expected {wanted!r}, but found {found!r}")
-
-
-def report(text: str) -> None:
-    """Print figures of the current step."""
-    print(f"rig:   {'; '.join(text.splitlines())}", file=sys.stderr, flush=True)
+    return f"--yes --timeout 15m --ssh-config {SSH_CONFIG} --wheels {image.wheels()}"
