@@ -38,7 +38,7 @@ from tools.rig.vm.machines import (
 )
 
 CONTEXT = FOLDER / "client.toml"
-ARCHIVE = "/root/postgres.tar"
+ARCHIVE = "/opt/postgres.tar"
 VOLUME = "cut_data"
 WRITES = 30
 """How many rows the client has confirmed, at least, before each cut."""
