@@ -124,6 +124,14 @@ class VolumeData:
         """Return whether the volume's data lies in this node's pool."""
         return folders.in_set(await self._inspect(name)) is not None
 
+    async def former_pool(self, name: str) -> Path | None:
+        """Return the pool that the volume shows, if an earlier cluster on this host has left it."""
+        found = await self._call((await self._engine()).volume, name)
+        if found is None or (folder := folders.in_set(found)) is None:
+            return None
+        pool = folder.parents[4]
+        return None if pool.parent.name.startswith(f"{self._ids[0]}-") else pool
+
     async def size(self, name: str) -> int | None:
         """Return the volume's size in bytes; None if only the engine can reach its folder."""
         folder = await self._folder(name)

@@ -41,6 +41,10 @@ THROUGH_ENGINE = (
     "holes in files, or fractions of seconds"
 )
 
+FORMER_POOL = (
+    "an earlier cluster's data of {name} stays in {pool} on {node}; see `meshswarm help standby`"
+)
+
 
 class Step:
     """One attempt at the present phase of `row`."""
@@ -103,8 +107,14 @@ class Step:
                 if await data.labels(name) is not None:
                     await data.check_plain(name)
                     await data.check_unused(name, may_run=True)
-                    await self._check_room_aside(name)
+                    if pool := await data.former_pool(name):
+                        self.warning = FORMER_POOL.format(name=name, pool=pool, node=data.node_name)
+                    else:
+                        await self._check_room_aside(name)
             case TransferPhase.COPYING:
+                # Nothing mounts that pool, and it may have newer data than the backup.
+                if await data.former_pool(name):
+                    await data.remove(name)  # this frees the name, and deletes no files
                 if self._row.keeps_aside:
                     await self._set_aside(name, mark)
                 await data.replace(name, staged)
