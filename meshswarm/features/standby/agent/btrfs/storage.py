@@ -81,18 +81,26 @@ class Storage:
     def _lack(self) -> str:
         if os.geteuid() != 0:
             return "the node does not run as root"
+        if not _kernel_has_btrfs():  # first, since no package helps then
+            return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
         if missing := sorted({package for one, package in PACKAGES.items() if not find(one)}):
             return f"a program is missing: install {' and '.join(missing)}"
-        has_module = Path("/dev/btrfs-control").exists()
-        if not has_module and "btrfs" not in Path("/proc/filesystems").read_text():
-            return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
         if self._source() != str(self._file):
             return ""
         if not Path("/dev/loop-control").exists():
             return "the kernel has no loop devices: run `modprobe loop`, or set volume_pool_device"
-        if not self._file.exists() and not self._new.exists() and self._growth(0) < SMALLEST_BYTES:
-            return self._no_room
-        return ""
+        if self._file.exists():
+            return ""
+        if not self._can_reserve():
+            return (
+                f"{self._settings.volume_pool_dir} is on ZFS, which cannot reserve room for a "
+                "volume pool's file: create a zvol, and set volume_pool_device to it"
+            )
+        return "" if self._new.exists() or self._growth(0) >= SMALLEST_BYTES else self._no_room
+
+    def _can_reserve(self) -> bool:
+        """Return whether the file can have its blocks in advance. ZFS leaves it sparse instead."""
+        return file_system_of(self._folder) != "zfs"
 
     def _source(self) -> str:
         """Return the file or device to mount; "" for the host's own btrfs. A pool keeps its kind
@@ -217,10 +225,15 @@ class Storage:
             elif total < file.st_size:  # a growth was interrupted
                 wanted = file.st_size
             elif 512 * file.st_blocks < file.st_size <= 512 * file.st_blocks + growth:
-                _allocate(self._file, file.st_size)  # `fstrim` has punched holes into it
-        self.free_bytes = max(0, disk.free - system.unwritten_bytes(self.root)) + growth
+                self._fill_holes(file.st_size)
+        self.free_bytes = system.free_bytes(self.root) + growth
         self.low_bytes = min((disk.total + growth) // 10, 2 * GIB)
         return wanted
+
+    def _fill_holes(self, total_bytes: int) -> None:
+        """Reserve the blocks again that `fstrim` has taken from the file."""
+        if self._can_reserve():
+            _allocate(self._file, total_bytes)
 
     async def remove(self) -> None:
         """Remove a pool without data, and give its space back."""
@@ -233,6 +246,10 @@ class Storage:
         await asyncio.to_thread(self._file.unlink, missing_ok=True)
         for folder in (self.root, self._folder):
             await asyncio.to_thread(folder.rmdir)
+
+
+def _kernel_has_btrfs() -> bool:
+    return Path("/dev/btrfs-control").exists() or "btrfs" in Path("/proc/filesystems").read_text()
 
 
 def _begins_with_zeros(device: str) -> bool:

@@ -6,6 +6,7 @@ The structures are those of the kernel's `include/uapi/linux/btrfs.h`.
 import asyncio
 import fcntl
 import os
+import shutil
 import struct
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
@@ -156,11 +157,22 @@ def allocation(path: Path) -> tuple[int, int]:
 
 
 def unwritten_bytes(path: Path) -> int:
-    """Return how many bytes of cached writes the file system still counts as free space."""
+    """Return how many bytes of recent writes the file system still counts as free space.
+
+    A write is first cached, then has blocks reserved, and counts as used after the next commit.
+    The counters are read in that order, so bytes that advance meanwhile are not missed.
+    """
     with opened(path) as descriptor:
         answer = fcntl.ioctl(descriptor, _FS_INFO, bytes(_FILE_SYSTEM_INFO.size))
     name = uuid.UUID(bytes=_FILE_SYSTEM_INFO.unpack(answer)[0])
-    return int(Path(f"/sys/fs/btrfs/{name}/allocation/data/bytes_may_use").read_text())
+    counters = Path(f"/sys/fs/btrfs/{name}/allocation/data")
+    return sum(int((counters / one).read_text()) for one in ("bytes_may_use", "bytes_reserved"))
+
+
+def free_bytes(path: Path) -> int:
+    """Return how many more bytes fit into the file system."""
+    # Bytes that advance during a measurement count twice in it, so the greater result is nearer.
+    return max(0, *(-unwritten_bytes(path) + shutil.disk_usage(path).free for _ in range(2)))
 
 
 def is_subvolume(path: Path) -> bool:

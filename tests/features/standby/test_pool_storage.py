@@ -1,0 +1,109 @@
+"""The file system of a pool: what a host lacks for it, its room, and a pool that is left behind."""
+
+import ctypes
+import os
+
+import pytest
+
+from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.agent.volumes.data import VolumeData
+from meshswarm.features.standby.agent.btrfs import storage
+from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
+from meshswarm.features.volume_transfers.agent.steps import Step
+from meshswarm.model.node import NodeRole
+from meshswarm.model.volume_transfer import (
+    TransferKind,
+    TransferPhase,
+    VolumeTransfer,
+    staged_name,
+)
+from tests.features.standby import test_btrfs_pool
+from tests.features.standby.test_btrfs_pool import SET
+
+host = test_btrfs_pool.host
+
+WRITE_AND_WAIT = 7
+"""The flags with which sync_file_range(2) does what the kernel does with cached writes."""
+
+
+@pytest.fixture
+def lacking(tmp_path, monkeypatch):
+    """Return the storage of a host that has all that it needs, until the test takes it away."""
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(storage, "find", lambda program: program)
+    monkeypatch.setattr(storage, "_kernel_has_btrfs", lambda: True)
+    me = AgentIdentity(node_id="a", name="a", role=NodeRole.WORKER, cluster_id="c", incarnation=1)
+    return Storage(AgentSettings(volume_pool_dir=str(tmp_path)), me, None)
+
+
+async def test_a_kernel_without_btrfs_is_named_before_a_package(lacking, monkeypatch):
+    monkeypatch.setattr(storage, "find", lambda program: "btrfs" not in program)
+    monkeypatch.setattr(storage, "_kernel_has_btrfs", lambda: False)
+    assert (await lacking.obstacle()).startswith("the kernel lacks btrfs")
+
+
+@pytest.mark.docker
+async def test_on_zfs_a_new_pool_needs_a_zvol_and_an_old_one_is_left_sparse(host, monkeypatch):
+    old = await host.owner(volume_pool_max_bytes=0)
+    await old._grow(0)
+    file = old.root.with_name("pool.img")
+    test_btrfs_pool.sh("fstrim", str(old.root))
+    monkeypatch.setattr(storage, "file_system_of", lambda _: "zfs")
+    assert "create a zvol, and set volume_pool_device" in (await host.pool("b").look()).obstacle
+    await old._grow(0)
+    assert ("", True) == ((await old.look()).obstacle, is_sparse(file))
+    monkeypatch.setattr(storage, "file_system_of", lambda _: "ext4")
+    await old._grow(0)
+    assert not is_sparse(file)
+
+
+def is_sparse(file):
+    return 512 * file.stat().st_blocks < file.stat().st_size
+
+
+@pytest.mark.docker
+async def test_a_write_takes_its_room_whether_it_is_cached_written_back_or_committed(host):
+    pool = await host.owner()
+
+    async def free_mib():
+        await pool._grow(0)
+        return pool._storage.free_bytes // MIB
+
+    before, whole = await free_mib(), ctypes.c_int64(0)
+    with (host.data(pool) / "file").open("wb", buffering=0) as file:
+        file.write(bytes(50 * MIB))
+        cached = await free_mib()
+        assert 0 == ctypes.CDLL(None).sync_file_range(file.fileno(), whole, whole, WRITE_AND_WAIT)
+        written = await free_mib()
+    await pool.changed({SET: "none"})
+    assert [before - 50] * 3 == pytest.approx([cached, written, await free_mib()], abs=2)
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("has_rebooted", [False, True])
+async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, has_rebooted):
+    old = await host.owner()
+    (host.data(old) / "rows").write_text("newer than the backup")
+    if has_rebooted:
+        host.unmount()
+    data, staged = VolumeData("", "restored", "n", "n1"), staged_name(host.name, "r")
+    await data.create_own(staged)
+    (await data.place_of(staged) / "rows").write_text("saved")
+    warnings = []
+    for phase in (TransferPhase.CHECKING, *[TransferPhase.COPYING] * 2, TransferPhase.CLEANING):
+        row = VolumeTransfer(
+            id="r",
+            kind=TransferKind.RESTORE,
+            names=(host.name,),
+            source="n",
+            target="n",
+            phase=phase,
+            keeps_aside=True,
+        )
+        await (step := Step(row, data, None, test_btrfs_pool._has_room)).take()
+        warnings.append(step.warning)
+    data.close()
+    assert (b"saved", None) == (host.shell("cat /data/rows"), host.volume()["Options"] or None)
+    assert f"stays in {old.root} on n1" in warnings[0]
+    await host.pool().contents(SET)  # mounts it again
+    assert "newer than the backup" == (host.data(old) / "rows").read_text()
