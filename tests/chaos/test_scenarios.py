@@ -5,6 +5,7 @@ and the operating system take part.
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
@@ -18,7 +19,7 @@ from meshswarm.store.view import Table
 from tools.chaos import faults
 from tools.chaos.arena import Arena, opened
 from tools.chaos.check import findings
-from tools.chaos.cluster import Disk
+from tools.chaos.cluster import STALL_S, Disk
 from tools.chaos.faults import Begun
 from tools.chaos.history import operations_in, value_of, write_of
 from tools.rig.rig import can_freeze
@@ -74,6 +75,7 @@ async def another_leads(arena: Arena, former: str) -> None:
 
 async def term_and_leader(arena: Arena) -> tuple[int, str]:
     await arena.look()
+    await arena.settled()
     return max(status.term for status in arena.statuses.values()), leader_of(arena)
 
 
@@ -82,12 +84,22 @@ class Elections:
 
     def __init__(self, arena: Arena, term: int) -> None:
         self._arena, self._term, self._stalled_s = arena, term, arena.cluster.stalled_s
+        self._paused_s = self._pauses_logged_s()
+
+    def _pauses_logged_s(self) -> float:
+        """Return the pauses that managers saw before elections. The kernel's counters lack those
+        of a whole virtual machine."""
+        logs = "".join(one.log.read_text() for one in self._arena.cluster.managers.values())
+        pauses = map(float, re.findall(r"longest_pause_s=(\S+)", logs))
+        return sum(pause_s for pause_s in pauses if pause_s > STALL_S)
 
     async def caused(self) -> int:
         """The new terms since then that only the test can have caused."""
         term, _ = await term_and_leader(self._arena)
         stalled_s = self._arena.cluster.stalled_s - self._stalled_s
-        return max(0, term - self._term - int(stalled_s / ELECTION_S))
+        stalled_s = max(stalled_s, self._pauses_logged_s() - self._paused_s)
+        # A stall adds to the time since the last heartbeat, and a split vote costs a second term.
+        return max(0, term - self._term - int(2 * stalled_s / ELECTION_S))
 
 
 async def test_an_isolated_follower_returns_without_an_election() -> None:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 
@@ -73,8 +74,8 @@ class Manager:
         self.starved_s = 0.0
         """How long its processes could have run and waited for a processor, so far."""
         self.stalled_s = 0.0
-        """The same, but only waits so long that the others may have noticed."""
-        self._starved_now = (0, 0.0)
+        """The same for any of its threads, but only waits so long that the others may notice."""
+        self._waited_s: dict[int, float] = {}
         self.config = rig.scratch / f"{name}.toml"
         self._command = [*command, "node", "start", "--config", str(self.config)]
         self._environment = {**os.environ, **environment}
@@ -158,16 +159,20 @@ class Manager:
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
     def _note_starvation(self) -> None:
-        try:
-            stats = Path(f"/proc/{self.pid}/schedstat").read_text(encoding="ascii").split()
-        except OSError:
+        """Look at all threads: the loop also waits for ZeroMQ's, and for one that has the GIL."""
+        if self.pid is None:
             return
-        assert self.pid is not None, "its statistics were there"
-        waited_s, (pid, before_s) = int(stats[1]) / 1e9, self._starved_now
-        more_s = waited_s - (before_s if pid == self.pid else 0.0)
-        self.starved_s += more_s
-        self.stalled_s += more_s if more_s > STALL_S else 0.0
-        self._starved_now = (self.pid, waited_s)
+        waited_s: dict[int, float] = {}
+        with suppress(OSError):  # the process has ended
+            for thread in list(Path(f"/proc/{self.pid}/task").iterdir()):
+                with suppress(OSError):
+                    stats = (thread / "schedstat").read_text(encoding="ascii").split()
+                    waited_s[int(thread.name)] = int(stats[1]) / 1e9
+        more_s = {tid: now_s - self._waited_s.get(tid, 0.0) for tid, now_s in waited_s.items()}
+        self.starved_s += more_s.get(self.pid, 0.0)
+        longest_s = max(more_s.values(), default=0.0)
+        self.stalled_s += longest_s if longest_s > STALL_S else 0.0
+        self._waited_s = waited_s
 
     def _note_exit(self, code: int | None) -> Exit:
         lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
