@@ -13,6 +13,7 @@ import pytest
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.patience import PATIENCE_S
 from tests.support.volume_files import facts_of, fill
 from tools.rig.fleet import Fleet, fleet
 
@@ -73,6 +74,7 @@ class Scene:
 
     def settles_on(self, host: str) -> None:
         eventually(lambda: self.last().phase.is_over)
+        assert self.last().phase.is_failure == (host == self.holder), self.last().message
         eventually(lambda: [host] == [one.host for one in self.hosts.running("t_db")])
         assert ([host], self._facts) == (self._copies(), facts_of(self.folder(host)))
         self.holder = host
@@ -90,7 +92,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     tar.chmod(0o755)
     environment = {
         "PATH": f"{programs}:{os.environ['PATH']}",
-        "MESHSWARM_LIVENESS_DOWN_MS": "60000",
+        "MESHSWARM_LIVENESS_DOWN_MS": str(int(1_000 * PATIENCE_S)),
     }
     with fleet("a", "b", "c", environment=environment) as hosts:
         yield Scene(hosts, gate)
