@@ -64,8 +64,7 @@ class LeaderFitness:
     def look(self, lag_s: float) -> None:
         """Check the disk, and the event loop, whose last tick was `lag_s` late."""
         if lag_s >= self._loop_limit_s:
-            self._complain(f"the event loop was stuck for {lag_s:.1f} s: not leading any longer")
-            self._core.abdicate()
+            self._after_stuck_loop(lag_s)
         stalled_s = self._disk.stalled_s
         because = None
         if self._disk.is_full:
@@ -77,6 +76,14 @@ class LeaderFitness:
         self._warn_early(stalled_s)
         if because is None and self._disk.low_space:
             self._make_way()
+
+    def _after_stuck_loop(self, lag_s: float) -> None:
+        stuck, status = f"the event loop was stuck for {lag_s:.1f} s", self._core.status()
+        if set(status.conf.voters) == {status.id}:
+            self._warn(stuck)  # no other manager can have been elected meanwhile
+        else:
+            self._complain(f"{stuck}: not leading any longer")
+            self._core.abdicate()
 
     def _note(self, because: str | None) -> None:
         self.unfit_because = because

@@ -251,9 +251,9 @@ async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Pa
 class _Leading:
     """A leader of three in memory, and what would tell it that it cannot lead; b has room."""
 
-    def __init__(self, tmp_path: Path, min_free_bytes: int = 0) -> None:
+    def __init__(self, tmp_path: Path, min_free_bytes: int = 0, nodes: str = "a b c") -> None:
         self.script = Script()
-        self.run("nodes a b c", "elect a")
+        self.run(f"nodes {nodes}", "elect a")
         self.core = self.script._world.nodes[NodeId("a")].running
         self.disk = DiskWatch(tmp_path, min_free_bytes)
         self.said: list[str] = []
@@ -283,6 +283,12 @@ def test_a_loop_stuck_for_two_election_timeouts_leads_no_longer(
     leading.fitness.look(lag_s)
     assert leads == leading.leads
     assert leading.core.status().is_fit, "it may be elected again"
+
+
+def test_the_only_voter_leads_on_after_its_loop_was_stuck(tmp_path: Path) -> None:
+    leading = _Leading(tmp_path, nodes="a")
+    leading.fitness.look(5.0)
+    assert (True, ["the event loop was stuck for 5.0 s"]) == (leading.leads, leading.said)
 
 
 def test_a_disk_is_warned_of_before_it_costs_the_leadership(
