@@ -40,6 +40,7 @@ from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.cli.main import main
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
+from meshswarm.errors import Conflict
 from meshswarm.formats import codec
 from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
 from meshswarm.mesh import keys
@@ -180,3 +181,24 @@ async def test_a_backup_of_an_earlier_release_is_restored_whole(release, backup,
     assert view.services == restored.view.services
     encryption = SecretEncryption(pair, lambda: (new,), lambda: view, None, None, lambda: False)
     assert encryption.opened(view.secrets["token"]) == b"new"
+
+
+@pytest.mark.parametrize("release", ["0.4"])
+def test_a_restore_leaves_alone_what_an_uninstall_has_left(backup, tmp_path, monkeypatch):
+    data = tmp_path / "data"
+    left = [data / "agent/volume-backups/t_data/one", data / "notes.txt"]
+    left[0].parent.mkdir(parents=True)
+    for file in left:
+        file.write_text("kept")
+    place = ["--config", str(tmp_path / "node.toml"), "--data-dir", str(data)]
+    node = ["--name", "new", "--address", "127.0.0.1:1", "--runtime", "process", "--no-start"]
+
+    async def fail(*_, **__):
+        raise Conflict("the disk is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("meshswarm.features.backup.restoring.restore", fail)
+        assert 6 == main(["cluster", "restore", backup, *place, *node])
+    assert left == sorted(one for one in data.rglob("*") if one.is_file())
+    assert 0 == main(["cluster", "restore", backup, *place, *node])
+    assert ["kept", "kept"] == [file.read_text() for file in left]

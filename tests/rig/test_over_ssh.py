@@ -25,6 +25,7 @@ from tools.rig.servers.site import Site, raised
 pytestmark = [pytest.mark.servers, pytest.mark.engines]
 
 TYPED = f"{PASSWORD}\n"
+SAVED = f"{BACKUPS}/t_data/one"
 MANAGER = ("manager", "ready")
 
 
@@ -100,16 +101,14 @@ def assert_uninstalled(site: Site, name: str, *staying: str) -> None:
 
 
 def test_uninstall_leaves_only_data(site: Site) -> None:
-    saved = f"{BACKUPS}/t_data/one"
-    site["b"].run(f"mkdir -p {Path(saved).parent}; echo saved > {saved}")
-    for name, staying in (("c", ()), ("b", (saved,))):
+    site["b"].run(f"mkdir -p {Path(SAVED).parent}; echo saved > {SAVED}")
+    for name, staying in (("c", ()), ("b", (SAVED,))):
         site[name].run("docker volume create --label io.meshswarm.stack=other data")
         site[name].run("meshswarm node leave")
         assert "Volumes stay" in site[name].run("meshswarm uninstall --yes 2>&1")
         assert_uninstalled(site, name, *staying)
         assert "data" == site[name].run("docker volume ls --quiet")
     assert {"a": MANAGER} == roles(site)
-    site["b"].run(f"rm -r {BACKUPS}")
 
 
 def test_a_cluster_is_restored_beside_the_living_one(site: Site) -> None:
@@ -135,9 +134,9 @@ def test_a_cluster_is_restored_beside_the_living_one(site: Site) -> None:
 
 
 def test_a_forced_uninstall_ends_the_containers_of_a_member(site: Site) -> None:
-    for name in "bc":
+    for name, staying in (("c", ()), ("b", (SAVED,))):
         site[name].run("meshswarm uninstall --yes --force")
-        assert_uninstalled(site, name)
+        assert_uninstalled(site, name, *staying)
 
 
 HANDMADE = """

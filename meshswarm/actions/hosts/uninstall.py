@@ -20,6 +20,15 @@ _OWN_FILES = (
 """The files that a node writes into its data directory. `owner` goes last: while it exists, the
 command can be run again."""
 
+
+def state_in(directory: Path) -> list[Path]:
+    """Return what a node has written into this data directory, except the backups of volumes."""
+    files = (directory / f"{name}{end}" for name in _OWN_FILES.split() for end in (".new", ""))
+    of_agent = (one for one in directory.glob("agent/*") if one != directory / _KEPT)
+    of_manager = (*directory.glob("raft"), *directory.glob("raft.outdated-*"))
+    return [*of_agent, *of_manager, *filter(Path.is_file, files)]
+
+
 _DELETE_STATE = f"""[ -d {DATA} ] || exit 0
 cd {DATA}
 [ ! -d agent ] || find agent/ -xdev -mindepth 1 ! -path {_KEPT} ! -path '{_KEPT}/*' -delete

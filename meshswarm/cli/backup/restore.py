@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from meshswarm.actions.hosts.uninstall import state_in
 from meshswarm.cli.backup.commands import opened, read
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile
 from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
@@ -104,13 +105,14 @@ def _discard(place: Place, unfinished: Path) -> None:
 
     settings = load_settings(unfinished, {})
     with DataDir.claim(settings.node.data_dir, settings.cluster.id, settings.me.id):
-        _empty(settings.node.data_dir)
+        _remove_state(settings.node.data_dir)
     for made in (place.client, place.client.with_suffix(".key"), place.key, unfinished):
         made.unlink(missing_ok=True)
 
 
 def _refuse_data(directory: Path) -> None:
-    if directory.exists() and any(directory.iterdir()):
+    """Refuse the state of a node. What an uninstall leaves behind may stay."""
+    if state_in(directory):
         raise Conflict(
             "the data directory is not empty",
             where=str(directory),
@@ -118,8 +120,8 @@ def _refuse_data(directory: Path) -> None:
         )
 
 
-def _empty(directory: Path) -> None:
-    for made in directory.iterdir() if directory.exists() else ():
+def _remove_state(directory: Path) -> None:
+    for made in state_in(directory):
         shutil.rmtree(made) if made.is_dir() else made.unlink()
 
 
@@ -147,5 +149,5 @@ async def _fill(
             if origin:
                 (directory / ORIGIN).write_text(origin)
     except BaseException:
-        _empty(directory)
+        _remove_state(directory)
         raise
