@@ -257,7 +257,7 @@ def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
             db.hosts.rig.plug(primary)
         else:
             (db.hosts.stop_node if event == "restart" else db.hosts.kill_node)(primary)
-            db.hosts.start_node(primary)
+            db.hosts.start_node_at_once(primary)
         watch_for(1.5 * LEASE_S)
         db.copied(more_writes(writer))
     assert ([[]], [primary]) == (missing(db, writer), runs_on(db))
@@ -288,7 +288,7 @@ def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: 
                 if victim:
                     db.hosts.kill_node(victim)
             if victim:
-                db.hosts.start_node(victim)
+                db.hosts.start_node_at_once(victim)
             safe = db.copied(more_writes(writer, 1))
             eventually(lambda: [(CopyState.WHOLE, "")] == states(db))
         with broken(last):

@@ -222,7 +222,7 @@ def test_an_announced_restart_and_a_quick_crash_of_the_agent_harm_no_leased_task
 ) -> None:
     def restart() -> None:
         before = view(hosts).find_node("b").incarnation
-        hosts.start_node("b")
+        hosts.start_node_at_once("b")
         eventually(lambda: view(hosts).find_node("b").incarnation > before)
 
     def stays_for_a_lease() -> None:

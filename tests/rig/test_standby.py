@@ -145,7 +145,7 @@ def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Sce
     def restart_and_watch(host: str) -> None:
         until_s = time.monotonic() + LEASE_S
         hosts.kill_node(host)
-        hosts.start_node(host)
+        hosts.start_node_at_once(host)
         eventually(lambda: time.monotonic() > until_s or before != hosts.running("t_db"))
 
     hosts = scene.hosts

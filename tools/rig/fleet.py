@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import IO
 
 from attrs import frozen
@@ -28,6 +29,7 @@ CLIENTS = "clients"
 
 PORT = 4747
 STOP_S = 40.0
+HIGHEST_PRIORITY = -20
 LABEL = "io.meshswarm."
 
 
@@ -116,6 +118,19 @@ class Fleet:
         arguments = ("node", "start", "--config", str(self.folder / f"{host}.toml"))
         with (self.folder / f"{host}.log").open("ab") as log:
             self._nodes[host] = self.spawn(host, arguments, log, variables)
+
+    def start_node_at_once(self, host: str) -> None:
+        """Start the host's node before all other work of this machine, since a lease is running.
+
+        A start takes over a second of processor time. Beside the servers of other tests, a node
+        gets a tenth of a core, and its tasks would be fenced before it is back.
+        """
+        self.start_node(host)
+        pid = self._nodes[host].pid
+        try:
+            Path(f"/proc/{pid}/autogroup").write_text(str(HIGHEST_PRIORITY))
+        except FileNotFoundError:  # this kernel does not share the cores among sessions
+            os.setpriority(os.PRIO_PROCESS, pid, HIGHEST_PRIORITY)
 
     def spawn(
         self,
