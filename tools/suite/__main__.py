@@ -51,10 +51,10 @@ left out: slow tests, and those that need root or a container engine. To run the
     sudo python3 tools/run.py test --all"""
 
 
-def simulator(world: str, seeds: int, *, yields: bool = False) -> Part:
+def simulator(world: str, seeds: int) -> Part:
     """Return the part that simulates the first `seeds` seeds of one of the `WORLDS`."""
     arguments = (*WORLDS[world], "--seeds", f"1..{seeds}", "--jobs", str(CORES))
-    return Part(f"simulator, {world}", ("-m", "tools.sim"), arguments, yields)
+    return Part(f"simulator, {world}", ("-m", "tools.sim"), arguments, yields=True)
 
 
 def checks(run: Run) -> None:
@@ -77,9 +77,9 @@ def everything(run: Run) -> None:
     on_all_cores = ("-n", str(CORES), *local, no_limit, *COMPUTING)
     computing = (
         Part("computing tests", PYTEST, on_all_cores, yields=True),
-        simulator("ideal", 10, yields=True),
-        simulator("bare or whole", 10, yields=True),
-        simulator("standby", 12, yields=True),
+        simulator("ideal", 10),
+        simulator("bare or whole", 10),
+        simulator("standby", 12),
     )
     others = (f"--ignore={folder}" for folder in COMPUTING)
     by_hosts = ("-n", "4", "--dist", "loadscope")  # see tests/support/by_hosts.py
@@ -92,20 +92,20 @@ def everything(run: Run) -> None:
 
 
 def soaks(run: Run) -> None:
-    """Run the further seeds and sizes, one part after the other."""
+    """Run the further seeds and sizes. The simulator fills the time in which others wait."""
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     by_hosts = ("-n", str(CORES), "--dist", "loadscope")
-    run.do(
-        PACKAGES,
-        PREPARATIONS[0],
-        Part("local tests", PYTEST, ("-n", str(CORES), *SPREAD, *examples)),
-        Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and long")),
-        simulator("ideal", 100),
-        simulator("bare or whole", 120),
-        simulator("standby", 1_000),
-        Part("chaos", ("-m", "tools.chaos", "--minutes", "10")),
-        Part("many tasks", ("-m", "tools.bench.many_tasks", "--only", "placed", "--size", "50000")),
-    )
+    seeds = {"ideal": 100, "bare or whole": 120, "standby": 1_000}
+    with run.beside(*(simulator(world, count) for world, count in seeds.items())):
+        run.do(
+            PACKAGES,
+            PREPARATIONS[0],
+            Part("local tests", PYTEST, ("-n", str(CORES), *SPREAD, *examples)),
+            Part("tests on hosts", WITH_ENGINE, (*by_hosts, "-m", f"({ALONE}) and long")),
+            Part("chaos", ("-m", "tools.chaos", "--minutes", "10")),
+        )
+    many = ("--only", "placed", "--size", "50000")
+    run.do(Part("many tasks", ("-m", "tools.bench.many_tasks"), many))
 
 
 def main(arguments: list[str]) -> int:
