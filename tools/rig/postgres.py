@@ -50,10 +50,6 @@ IMAGE = "meshswarm-test/postgres:1"
 
 WRITES = "create table writes (number bigint primary key)"
 
-ANSWER_S = 1.0
-"""How long a writer waits for a confirmation before it connects again."""
-
-PAUSE_S = 0.05
 AGAIN_S = 0.25
 
 
@@ -152,15 +148,20 @@ class Write:
 
 
 class Writer:
-    """A client that inserts one row after another, and tries the next address after a failure."""
+    """A client that inserts one row after another, and tries the next address after a failure.
+
+    It waits `answer_s` for each confirmation, and `pause_s` between two rows.
+    """
 
     _numbers = itertools.count(1)
 
-    def __init__(self, addresses: Sequence[str]) -> None:
+    def __init__(
+        self, addresses: Sequence[str], answer_s: float = 1.0, pause_s: float = 0.05
+    ) -> None:
         self.confirmed: list[Write] = []
         self.in_doubt: set[int] = set()
         """The rows that were sent without an answer. The database may have them."""
-        self._addresses = addresses
+        self._addresses, self._answer_s, self._pause_s = addresses, answer_s, pause_s
         self._is_over = threading.Event()
 
     @contextmanager
@@ -179,7 +180,7 @@ class Writer:
         for address in itertools.cycle(self._addresses):
             pipe, nowhere = subprocess.PIPE, subprocess.DEVNULL
             with subprocess.Popen(_psql(address), 0, None, pipe, pipe, nowhere) as psql:
-                while self._write(psql) and not self._is_over.wait(PAUSE_S):
+                while self._write(psql) and not self._is_over.wait(self._pause_s):
                     pass
                 psql.kill()
             if self._is_over.wait(AGAIN_S):
@@ -193,7 +194,7 @@ class Writer:
         insert = f"insert into writes values ({number}) returning pg_postmaster_start_time();\n"
         with suppress(BrokenPipeError):  # psql could not connect, and its output is at its end
             psql.stdin.write(insert.encode())
-        has_answer = select.select([psql.stdout], [], [], ANSWER_S)[0]
+        has_answer = select.select([psql.stdout], [], [], self._answer_s)[0]
         if server := psql.stdout.read(200).decode().strip() if has_answer else "":
             self.confirmed.append(Write(number, sent_s, time.monotonic(), server))
         else:

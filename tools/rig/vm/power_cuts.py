@@ -65,8 +65,6 @@ SERVICE = {
 WITH_STANDBY = {"volumes": {"standby": True, "max_loss": "10m"}, "lost_after": "45s"}
 """With `lost_after`, a takeover stays in the cluster's state long enough to be seen."""
 
-postgres.ANSWER_S, postgres.PAUSE_S = 10.0, 0.25  # emulation is too slow for the usual client
-
 
 def standby() -> None:
     """Begin a new cluster on new disks, and deploy PostgreSQL with a standby."""
@@ -87,7 +85,7 @@ def cut_standby() -> None:
     primary, second = _protected()
     before = _rows(primary)
     second.run("echo written > synced; sync synced; echo written > unsynced")
-    with Writer([primary.address]).writing() as writer:
+    with _writer(primary).writing() as writer:
         copied_s, seen_s = _next_copy(_more_writes(writer))
         cut_s = _cut(second)
         _more_writes(writer)
@@ -107,7 +105,7 @@ def cut_both() -> None:
     """Cut both machines under writes. The primary returns with every confirmed row."""
     primary, _ = _protected()
     before, epoch = _rows(primary), _set().epoch
-    with Writer([primary.address]).writing() as writer:
+    with _writer(primary).writing() as writer:
         _more_writes(writer)
         _cut(*MACHINES)
     wait_until(_lost_owner, f"{primary.name} is down")
@@ -120,7 +118,7 @@ def cut_primary() -> None:
     """Cut the primary under writes. The standby takes over, and loses no more than it states."""
     primary, second = _protected()
     before, epoch = _rows(primary), _set().epoch
-    with Writer([primary.address]).writing() as writer:
+    with _writer(primary).writing() as writer:
         _next_copy(_more_writes(writer))
         _more_writes(writer, 5)
         cut_s = _cut(primary)
@@ -287,6 +285,11 @@ def _next_copy(write: Write) -> tuple[float, float]:
 
 
 # --- what the database has ------------------------------------------------------------------------
+
+
+def _writer(machine: Machine) -> Writer:
+    """Return a client that is slow and patient enough for an emulated machine."""
+    return Writer([machine.address], answer_s=10.0, pause_s=0.25)
 
 
 def _more_writes(writer: Writer, count: int = WRITES) -> Write:
