@@ -291,6 +291,7 @@ def with_port(mode="vip", name="web"):
         ({"Name": "web"}, "image reference must be provided"),
         (with_container(Image="example.org/Web:1"), "not a valid repository/tag"),
         (with_container(Image="web::"), "not a valid repository/tag"),
+        (with_container(Image="web-:1"), "not a valid repository/tag"),
         (plain(Runtime="plugin"), "Runtime must be one of container"),
         (plain(Networks=[{"Target": "front"}]), "network front not found"),
         (plain(Placement={"Constraints": ["disk"]}), "is not a constraint"),

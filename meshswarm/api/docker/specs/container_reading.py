@@ -21,7 +21,7 @@ from meshswarm.store.view import View
 LEAST_INTERVAL_NS = 1_000_000
 """Engines refuse shorter times in a health check."""
 
-_COMPONENT = "[a-z0-9]++(?:(?:__|[._]|-++)[a-z0-9]++)*+"
+_COMPONENT = "(?>[a-z0-9]++(?:(?:__|[._]|-++)[a-z0-9]++)*)"
 _IMAGE = re.compile(
     r"(?:(?:[\w.-]+|\[[\w:.]+\])(?::[0-9]+)?/)?"  # the registry
     rf"(?P<path>{_COMPONENT}(?>(?:/{_COMPONENT})*))(?::\w[\w.-]{{0,127}})?"
