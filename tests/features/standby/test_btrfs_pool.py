@@ -77,11 +77,20 @@ class Host:
     def volume(self):
         return self.api.volumes.get(self.name).attrs
 
-    def shell(self, command, at="/data", **more):
+    def start(self, command, at="/data"):
         mounts = [f"{self.name}:{at}"]
         return self.api.containers.run(
-            IMAGE, ["sh", "-c", command], volumes=mounts, network_mode="none", **more
+            IMAGE, ["sh", "-c", command], volumes=mounts, network_mode="none", detach=True
         )
+
+    def shell(self, command, at="/data", *, remove=False):
+        """Read the output after the exit, because a followed log can lose its last lines."""
+        container = self.start(command, at)
+        code, output = container.wait()["StatusCode"], container.logs()
+        if remove:
+            container.remove()
+        assert 0 == code, output
+        return output
 
     def unmount(self):
         lines = Path("/proc/self/mounts").read_text().splitlines()
@@ -350,7 +359,7 @@ async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host)
     await pool.begin(SET, 1, None)
     with pytest.raises(Conflict, match="is gone"):
         await pool.attach(SET, host.name, adopts=True, must_exist=True)
-    container = host.shell("sleep 1000", detach=True)
+    container = host.start("sleep 1000")
     with pytest.raises(Unavailable, match="still runs"):
         await pool.attach(SET, host.name, adopts=True, must_exist=True)
     container.remove(force=True)
