@@ -3,6 +3,7 @@
 import shutil
 
 import pytest
+from attrs import evolve
 
 from tools.chaos.__main__ import with_bug
 from tools.chaos.faults import FAULTS
@@ -36,6 +37,13 @@ async def test_nothing_acknowledged_is_lost_or_untrue_through_every_fault() -> N
     verdict = await played(one_of_each(4, 3))
     assert [] == verdict.violations, verdict.kept
     assert len(MUST) == verdict.figures["faults"]
+    assert_busy(verdict)
+
+
+async def test_the_managers_of_the_long_form_start_and_serve() -> None:
+    steps = (Step(number=0, at_s=1.0, for_s=2.0, kind="members"),)
+    verdict = await played(evolve(planned(4, 4.0, ("members",), 3), steps=steps))
+    assert [] == verdict.violations, verdict.kept
     assert_busy(verdict)
 
 

@@ -134,6 +134,17 @@ class Arena:
                 raise TimeoutError(f"not within {allowed_s:.1f} s: {what}; {self.in_words()}")
             await asyncio.sleep(LOOK_S)
 
+    async def started(self) -> None:
+        """Wait for the first leader. Raise `RuntimeError` as soon as a manager exits instead."""
+
+        def is_up() -> bool:
+            for name, manager in self.cluster.managers.items():
+                if manager.exits:
+                    raise RuntimeError(f"{name} does not start: {manager.exits[0].last_words}")
+            return self._is_settled()
+
+        await self.until(is_up, "all managers follow one leader")
+
     async def settled(self) -> None:
         """Wait until all managers follow one leader."""
         await self.until(self._is_settled, "all managers follow one leader")
@@ -266,7 +277,7 @@ async def opened(
             group = await stack.enter_async_context(asyncio.TaskGroup())
             watch = group.create_task(arena.run(), name="watch")
             stack.callback(watch.cancel)
-            await arena.settled()
+            await arena.started()
             yield arena
 
 

@@ -1,11 +1,12 @@
 """A node that also takes membership changes over the mesh: `... changeable node start ...`.
 
-No part of the product, whose own commands for it come later: a call is added to the manager in this
-one process, and the command line is run. `change` asks for a change.
+It adds a call to the manager in this process, and then runs the command line. Unlike the product's
+commands, the call changes Raft's voters directly. `change` makes that call.
 """
 
 import sys
 import time
+from typing import Any
 
 from meshswarm.cli.main import main
 from meshswarm.cluster.clients.rpc_handlers import USERS
@@ -36,8 +37,8 @@ def add_call() -> None:
     """Let every manager of this process take the call."""
     init = ManagerNode.__init__
 
-    def init_and_listen(self: ManagerNode, *arguments: object) -> None:
-        init(self, *arguments)  # type: ignore[arg-type]  # passed on as they came
+    def init_and_listen(self: ManagerNode, *arguments: Any, **named: Any) -> None:
+        init(self, *arguments, **named)
         endpoint = next(part for part in arguments if isinstance(part, Endpoint))
 
         async def begin(request: Request) -> Reply:
@@ -50,7 +51,7 @@ def add_call() -> None:
 
         endpoint.on_call(CHANGE, begin, roles=USERS)
 
-    ManagerNode.__init__ = init_and_listen  # type: ignore[method-assign,assignment]
+    ManagerNode.__init__ = init_and_listen  # type: ignore[method-assign]
 
 
 if __name__ == "__main__":
