@@ -12,6 +12,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
+from pathlib import Path
 from types import FrameType
 
 from tools.sim.run import Result
@@ -90,10 +91,17 @@ def _timed(run_seed: RunSeed, time_limit_s: float, seed: int) -> TimedResult:
 
 @contextmanager
 def _time_limit(seconds: float) -> Iterator[None]:
-    """Raise `RunTimedOut` in the main thread if the block takes longer than `seconds`."""
+    """Raise `RunTimedOut` in the main thread if the block takes longer than `seconds`.
+
+    Waiting for a processor does not count, because the simulator may run at the lowest priority.
+    """
+    until_s = _own_time_s() + seconds
 
     def ring(_signum: int, _frame: FrameType | None) -> None:
-        raise RunTimedOut
+        left_s = until_s - _own_time_s()
+        if left_s <= 0:
+            raise RunTimedOut
+        signal.setitimer(signal.ITIMER_REAL, left_s)
 
     before = signal.signal(signal.SIGALRM, ring)
     signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -102,3 +110,10 @@ def _time_limit(seconds: float) -> Iterator[None]:
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0.0)
         signal.signal(signal.SIGALRM, before)
+
+
+def _own_time_s() -> float:
+    """Read a clock that stands still while Linux lets the main thread wait for a processor."""
+    counters = Path("/proc/self/schedstat")
+    waited_ns = int(counters.read_bytes().split()[1]) if counters.exists() else 0
+    return time.monotonic() - waited_ns / 1e9
