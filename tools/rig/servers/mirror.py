@@ -139,6 +139,8 @@ def _python() -> Image:
     layer.copy_busybox()
     layer.copy(program, "/usr/bin/python")
     layer.copy_libraries([program, *library.glob("lib-dynload/*.so")])
+    for unwinder in Path("/lib").glob("*/libgcc_s.so.1"):  # glibc loads it to end a thread
+        layer.copy(unwinder)
     for module in library.iterdir():
         if not module.name.startswith(("config-", "EXTERNALLY-MANAGED")):
             layer.copy(module)
