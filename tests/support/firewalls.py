@@ -13,11 +13,13 @@ MANUAL = Path(meshswarm.__file__).parent / "docs" / "hosts.md"
 _UFW = """
 own=$(mktemp -d -p "$1"); cp -a /etc/ufw/. "$own"; mount --bind "$own" /etc/ufw
 mount -t tmpfs tmpfs /run
+sed s/^IPV6=yes/IPV6=no/ /etc/default/ufw > /run/default; mount --bind /run/default /etc/default/ufw
 ufw logging off
 {}
 ufw --force enable
 """
-"""The hosts share their files, so each gets a copy of ufw's."""
+"""The hosts share their files, so each gets a copy of ufw's. Their network has no IPv6, and
+ufw's rules for it need modules that small kernels lack."""
 
 _LIKE_UFW = """
 iptables -w -A INPUT -i lo -j ACCEPT

@@ -184,8 +184,16 @@ def authority(folder: Path, address: str, http_port: int) -> Iterator[Authority]
     }
     (folder / "pebble.json").write_text(json.dumps({"pebble": settings}))
     off = [f"-{one}=" for one in ("http01", "https01", "tlsalpn01", "defaultIPv4", "defaultIPv6")]
+    usage = subprocess.run(["pebble-challtestsrv", "-h"], capture_output=True, check=False).stderr
+    serving = "-dnsserver" if b"-dnsserver" in usage else "-dns01"  # newer versions renamed it
+    off += ["-doh="] if b"-doh" in usage else []
     commands = (
-        ["pebble-challtestsrv", f"-dns01={address}:{dns}", f"-management={address}:{names}", *off],
+        [
+            "pebble-challtestsrv",
+            f"{serving}={address}:{dns}",
+            f"-management={address}:{names}",
+            *off,
+        ],
         ["pebble", f"-config={folder}/pebble.json", f"-dnsserver={address}:{dns}"],
     )
     environment = {"PATH": os.environ["PATH"], "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}

@@ -38,11 +38,14 @@ NAMESPACE_FILES = {"mount": "mnt", "uts": "uts", "ipc": "ipc", "pid": "pid_for_c
 """What `nsenter` calls a namespace, and where the first process's parent shows it."""
 
 FIRST_PROCESS = """
-mount -t tmpfs -o mode=0755 tmpfs /run && hostname "$1" && : > "$2" || exit 1
+mkdir -p -m 0711 /run/meshswarm && cd /run/meshswarm || exit 1
+mount -t tmpfs -o mode=0755 tmpfs /run && mkdir /run/meshswarm || exit 1
+mount --no-canonicalize --bind . /run/meshswarm && cd / && hostname "$1" && : > "$2" || exit 1
 sleep 1000000000 &
 while :; do wait; done
 """
-"""Reaps whatever loses its parent, as a host's first process does."""
+"""Reaps whatever loses its parent, as a host's first process does. The nodes run outside its mount
+namespace, so it keeps the machine's folder for their secrets in its own /run."""
 
 
 def engine_obstacle() -> str | None:

@@ -23,7 +23,10 @@ ROOT = Path(__file__).resolve().parents[2]
 DEV_PINS = PINS.with_name("dev-requirements.txt")
 VENV = "/opt/tests"
 
-TEST_PROGRAMS = ("e2fsprogs", "musl-tools", "pebble", "docker-registry", "wireguard-go", "restic")
+TEST_PROGRAMS = (
+    *("e2fsprogs", "musl-tools", "binutils", "pebble"),
+    *("docker-registry", "wireguard-go", "restic"),
+)
 TEST_PACKAGES = ("hypothesis", "pytest", "pytest-timeout", "pytest-xdist")
 
 
