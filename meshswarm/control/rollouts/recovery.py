@@ -18,7 +18,7 @@ from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import Service
-from meshswarm.model.task import DesiredState
+from meshswarm.model.task import DesiredState, TaskState
 
 RECOVERY_MS = 30_000
 """The least time for which a task must run in a slot that has failed, before the rollout trusts
@@ -37,13 +37,13 @@ def has_recovered(
     If time alone may change the result, the pass is repeated then.
     """
     failed = frozenset(rollout.failed)
-    numbers = (int(key) for key in rollout.failed if key.isdecimal())
-    at_rest = [] if service.spec.mode.is_global else state.slots_of(service.id).numbered(numbers)
+    known = state.slots_of(service.id)
+    numbers = {*(int(key) for key in failed if key.isdecimal()), *known.finished.troubled}
+    at_rest = [] if service.spec.mode.is_global else known.numbered(sorted(numbers))
     suspects = [
         slot
         for slot in {key_of(slot): slot for slot in (*at_rest, *slots)}.values()
-        if not slot.is_left
-        and (key_of(slot) in failed or (failures(slot) and not is_outdated(slot, service)))
+        if not slot.is_left and (key_of(slot) in failed or _has_failed(slot, service))
     ]
     if not all(_runs_well(state, service, slot) for slot in suspects):
         return False
@@ -57,6 +57,13 @@ def has_recovered(
     if unmet(state.view, service, for_rollout=True) is not None:
         return False
     return any(not obstacle(state, service, slot) for slot in standing.outdated[:MAX_OBSTACLES])
+
+
+def _has_failed(slot: Slot, service: Service) -> bool:
+    """Return whether a task of the current revision has ended there, other than by completing at
+    its first attempt."""
+    states = [task.status.state for task in slot.tasks if task.revision == service.revision]
+    return states != [TaskState.COMPLETE] and failures(slot) > 0 and not is_outdated(slot, service)
 
 
 def _was_stuck(slot: Slot, rollout: Rollout) -> bool:

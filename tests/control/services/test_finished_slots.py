@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from attrs import evolve
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshswarm.control.jobs import runs as job_runs
@@ -39,6 +39,10 @@ specs = st.builds(
 )
 ends = st.lists(st.sampled_from([TaskState.COMPLETE, TaskState.FAILED, TaskState.RUNNING]))
 rounds = st.tuples(st.none() | specs, st.sampled_from(Availability), ends)
+
+
+def _once(content, replicas):
+    return service_spec("batch", replicas=replicas, environment={"CONTENT": content}, restart=ONCE)
 
 
 def _tally_of_all(state, job):
@@ -83,6 +87,17 @@ def _lived_through(mode, at_once, first, later):
     at_once=st.integers(0, 2),
     first=specs,
     later=st.lists(rounds, min_size=3, max_size=10),
+)
+@example(  # the only failed slot is removed, beside one that has completed
+    mode=Mode.REPLICATED,
+    at_once=0,
+    first=_once("a", 1),
+    later=[
+        (None, Availability.ACTIVE, [TaskState.COMPLETE]),
+        (_once("b", 1), Availability.ACTIVE, []),
+        (_once("b", 2), Availability.ACTIVE, [TaskState.FAILED, TaskState.COMPLETE]),
+        (_once("b", 1), Availability.ACTIVE, []),
+    ],
 )
 def test_counting_finished_slots_alters_no_decision(mode, at_once, first, later):
     with _looking_at_each_slot():
