@@ -108,9 +108,10 @@ class ControlLoop:
             self._kept = Kept()  # the cache would keep old tasks in memory
 
     async def _reign(self, watch: Watch) -> None:
-        """Decide and propose while this node leads."""
+        """Decide and propose while this node leads in one term. The caches hold only that long."""
         revisit: frozenset[Key] | None = None
-        while self._leads.is_set():
+        term = self._driver.core.term
+        while self._leads.is_set() and self._driver.core.term == term:
             if revisit is None:
                 await self._has_applied_all()
             view, dirty = watch.take()
