@@ -102,6 +102,8 @@ class ManagerStatus:
     """The other managers to which this one has no connection, with the reasons."""
     git_programs: Mapping[str, bool] = Factory(dict)
     """The programs that the git sources need, and whether this manager's host has each."""
+    fenced: tuple[str, ...] = ()
+    """The services that this node has stopped because their leases ran out."""
 
 
 @frozen(kw_only=True)

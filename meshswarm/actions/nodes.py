@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore
+from meshswarm.actions.standby.takeovers import await_arrival
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
@@ -11,6 +12,7 @@ from meshswarm.errors import first_of
 from meshswarm.model.node import Availability
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import UpdateNode
+from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.view import Table
 
 
@@ -24,7 +26,7 @@ async def set_availability(
     tell: Tell = ignore,
 ) -> Result:
     """Set the nodes' availability. Unless `wait_s` is None, wait until drained nodes are empty."""
-    record, view = Recorder(tell), await client.read(Table.NODES)
+    record, view = Recorder(tell), await client.read(Table.NODES, Table.VOLUME_SETS)
     nodes = [view.find_node(name) for name in names]
     commands = [
         UpdateNode(node_id=node.id, availability=availability, drain_s=drain_s) for node in nodes
@@ -44,4 +46,6 @@ async def set_availability(
     if wait_s is not None and availability is Availability.DRAIN:
         empty = frozenset(node.id for node in nodes)
         await wait(client, Goal(empty=empty, now_ms=now_ms()), wait_s, record)
+        for row in (one for one in sorted_sets(view) if one.owner in empty):
+            await await_arrival(client, row, wait_s, record)
     return record.result

@@ -32,6 +32,7 @@ from meshswarm.agent.session import Session
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.surroundings import Surroundings
+from meshswarm.agent.symptoms import SymptomReporter
 from meshswarm.agent.task_record import Probed, TaskRecord
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.encryption.data_keys import DataKey
@@ -42,6 +43,7 @@ from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.model.task import Reason
 from meshswarm.network import trial
 from meshswarm.store.assignments import AssignmentChange
 
@@ -140,6 +142,11 @@ class Agent:
         self._add_fence(fence)
 
     def _open_to_features(self) -> None:
+        self.symptoms = SymptomReporter(self.identity, self.session.propose)
+        if (docker := self.runtimes.get(RuntimeKind.DOCKER)) is not None:
+            self.symptoms.sources.append(lambda: docker.board.ailment)
+        if self.traffic is not None:
+            self.symptoms.of_links = self.traffic.symptoms
         self.parts = self._own_parts()
         """The work that `run` keeps going, by name."""
         self.describers: list[Callable[[NodeDescription], Awaitable[NodeDescription]]] = []
@@ -147,12 +154,16 @@ class Agent:
         self.before_shutdown: list[Work] = []
         self.before_removal: list[Work] = []
         """Work that must end before the host shuts down, and before a removed node stops."""
+        self.before_absence: list[Work] = []
+        """Work that must end before the node stops while its tasks run on."""
 
     def _add_fence(self, fence: Fence | None) -> None:
         self.session.before_registering = self._contact.before_registering
         if fence is not None:
             renewals = self._contact.renewals(fence, self.supervisor, self.runtime_of)
             self.supervisor.renewals, self.parts["fence"] = renewals, renewals.run
+            for runtime in self.runtimes.values():
+                runtime.board.before_step = renewals.before_step
 
     def _own_parts(self) -> dict[str, Work]:
         parts: dict[str, Work] = {
@@ -162,6 +173,7 @@ class Agent:
             "contact": partial(self._contact.keep_saved, lambda: self.supervisor.has_leases),
             "prober": self._prober.run,
             "lock": self._follow_lock,
+            "symptoms": self.symptoms.run,
         }
         return parts if self.traffic is None else parts | {"network": self.traffic.run}
 
@@ -192,6 +204,12 @@ class Agent:
     def manager(self) -> Peer | None:
         """Return the manager that serves this node; None between sessions."""
         return self.session.manager
+
+    def fenced_services(self) -> list[str]:
+        """Return the services whose leases have run out here, if no manager has learned that."""
+        fenced = (one for one in self.records.values() if one.status.reason is Reason.FENCED)
+        tasks = (one.assignment.task for one in fenced if one.assignment and not one.runs)
+        return sorted({task.service_name for task in tasks if task.is_live})
 
     async def run(self) -> None:
         """Work until cancelled. All containers and processes then keep running.

@@ -94,9 +94,12 @@ class StepRunner:
             await self._traffic.settle(assignment)
 
     async def _start(self, runtime: Runtime, record: TaskRecord) -> None:
-        if record.stop_after_s is not None and (renewals := self._renewals()) is not None:
+        renewals = self._renewals() if record.stop_after_s is not None else None
+        if renewals is not None:
             await renewals.before_start(record)
         await runtime.start(record.task_id)
+        if renewals is not None:  # the task gets no traffic before the kernel has its deadline
+            await renewals.renew()
         if self._traffic is not None:
             await self._traffic.settle(record.assignment)
 

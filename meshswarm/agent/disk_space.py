@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.settings import AgentSettings
@@ -19,6 +19,9 @@ log = logging.getLogger(__name__)
 
 RECOVERY = 1.25
 """A low disk recovers with this multiple of its threshold, so that it does not flap."""
+
+FULL_BYTES = 16 << 20
+"""A disk with less free space counts as full."""
 
 LARGE_FILES = "/var/tmp"
 """The folder for large temporary files. Many systems keep `/tmp` in memory."""
@@ -44,6 +47,16 @@ class Disk:
     device: int
     free_bytes: int
     total_bytes: int
+    is_read_only: bool = False
+    lacks_inodes: bool = False
+
+    @property
+    def fault(self) -> str:
+        """Return why programs cannot write to it, as a predicate; "" if they can."""
+        if self.is_read_only:
+            return "is read-only"
+        is_full = self.free_bytes < min(FULL_BYTES, self.total_bytes // 100)
+        return "is full" if is_full or self.lacks_inodes else ""
 
 
 def measured(path: Path) -> Disk | None:
@@ -53,7 +66,15 @@ def measured(path: Path) -> Disk | None:
     except OSError:
         return None
     free, total = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
-    return Disk(path=path, device=device, free_bytes=free, total_bytes=total) if total else None
+    disk = Disk(
+        path=path,
+        device=device,
+        free_bytes=free,
+        total_bytes=total,
+        is_read_only=bool(found.f_flag & os.ST_RDONLY),
+        lacks_inodes=found.f_files > 0 and found.f_favail == 0,
+    )
+    return disk if total else None
 
 
 def _sync_disk(folder: Path) -> None:
@@ -101,6 +122,14 @@ class DiskSpace:
         """Measure the disks of the engine and of the data directory, and update `low`."""
         engine, _, data = await self._look()
         return engine, data
+
+    async def fault(self) -> str:
+        """Measure the disks, and return why one takes no writes, as a clause; "" if all do."""
+        *of_engine, data = await self._look()
+        # A sandbox may show the engine's folders to the node as read-only.
+        disks = [data, *(evolve(one, is_read_only=False) for one in of_engine if one)]
+        faulty = (one for one in disks if one and one.fault)
+        return next((f"its disk at {one.path} {one.fault}" for one in faulty), "")
 
     async def _look(self) -> list[Disk | None]:
         paths = (self.engine_root, self.image_root, self._data_dir)

@@ -66,6 +66,10 @@ _PASSING = (Reason.RUNTIME_UNAVAILABLE, Reason.FILES_UNAVAILABLE)
 KILL_AGAIN_MS = 10_000
 """Time from one SIGKILL to the next, for processes in uninterruptible sleep."""
 
+FIRST_LEASE_MS = 3_000
+"""How long a new task waits for a lease. A node that returns gets its tasks before the leader has
+confirmed its first heartbeat."""
+
 
 # --- new information ------------------------------------------------------------------------------
 
@@ -236,6 +240,11 @@ def _fence(record: TaskRecord, now_ms: int, *, is_cut: bool) -> Step:
         return Wait()
     if record.trouble is not None and now_ms < record.trouble.retry_at_ms:
         return Wait(until_ms=record.trouble.retry_at_ms)
+    is_new = record.confirmed and record.status.state < TaskState.PREPARING and not is_cut
+    if is_new and 0 <= now_ms - record.told_at_ms < FIRST_LEASE_MS:
+        return Wait(until_ms=now_ms + RETRY_FIRST_MS)
+    if held and held.exit and held.exit.is_stopped and record.stopping is None:
+        return Report(status=statuses.ended(record, held, now_ms))  # as by a power cut
     if held is None or held.state is HeldState.CREATED or (is_cut and not record.runs):
         return Report(status=statuses.fenced(record, held, now_ms))
     if held.state is HeldState.EXITED:
@@ -248,7 +257,12 @@ def _is_unknown(record: TaskRecord) -> bool:
     answering."""
     has_exited = record.held is not None and record.held.state is HeldState.EXITED
     started = TaskState.STARTING <= record.status.state < TaskState.COMPLETE
-    return record.silence is not None and started and not has_exited
+    can_stop = _is_seen_running(record) and not record.is_wanted
+    return record.silence is not None and started and not has_exited and not can_stop
+
+
+def _is_seen_running(record: TaskRecord) -> bool:
+    return record.silence is not None and record.silence.sees_tasks and record.runs
 
 
 def _while_silent(record: TaskRecord, now_ms: int) -> Step:
@@ -256,12 +270,13 @@ def _while_silent(record: TaskRecord, now_ms: int) -> Step:
     can take it.
 
     If the task still runs when the runtime answers again, it is stopped then. A task with
-    `stop_after` is not given up, since at most one of its slot may run.
+    `stop_after` is not given up, since at most one of its slot may run. Neither is a task whose
+    processes are seen to live: the leader moves it, if a better node exists.
     """
     assert record.silence is not None
     reason, message = Reason.RUNTIME_UNAVAILABLE, record.silence.message
     give_up_at_ms: int | None = record.silence.since_ms + PATIENCE_MS
-    if record.assignment is not None and record.assignment.spec.stop_after_s is not None:
+    if record.stop_after_s is not None or _is_seen_running(record):
         give_up_at_ms = None
     if give_up_at_ms is not None and now_ms >= give_up_at_ms:
         waited = f"{message} (for {PATIENCE_MS // 1_000} s)"

@@ -125,6 +125,12 @@ class Session:
         return self._serving.peer if self._serving else None
 
     @property
+    def is_vital(self) -> bool:
+        """Return whether the managers have no majority without this node."""
+        ids = [one.id for one in self._managers]
+        return self._roster is not None and len(ids) <= 2 and self._identity.node_id in ids
+
+    @property
     def link(self) -> Link:
         """Return the link to the manager that serves this node. Raises `Unavailable`."""
         if self._serving is None:

@@ -107,7 +107,9 @@ def stopped(record: TaskRecord, message: str, held: Held | None, now_ms: int) ->
     reason = Reason.STOPPED
     if record.assignment is None:
         reason = Reason.NODE_RETURNED
-        message = "it was replaced or removed while its node was silent, and stopped on its return"
+        is_on_return = held is None or (record.stopping and not record.stopping.fenced)
+        end = "stopped on its return" if is_on_return else "had ended before its return"
+        message = f"it was replaced or removed while its node was silent, and {end}"
         if record.status.has_unnamed_volumes or (held is not None and held.has_unnamed_volumes):
             message += "; its unnamed volumes went with it"
     return terminal(record, TaskState.SHUTDOWN, reason, message, held, now_ms)
@@ -118,6 +120,8 @@ def fenced(record: TaskRecord, held: Held | None, now_ms: int) -> TaskStatus:
     assert record.assignment is not None
     after_s = record.assignment.spec.stop_after_s
     message = f"its node stopped it: no manager knew of its node for {after_s or 0:g} s"
+    if record.assignment.task.ending is Reason.VOLUME_TRANSFER:
+        message = "its node cut it off, so that its volumes can move"
     return terminal(record, TaskState.SHUTDOWN, Reason.FENCED, message, held, now_ms)
 
 

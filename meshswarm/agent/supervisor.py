@@ -306,7 +306,8 @@ class Supervisor:
         """Note that a runtime no longer answers, or answers again."""
         self._silences.pop(runtime.kind, None)
         if why := runtime.board.silence:
-            self._silences[runtime.kind] = Silence(since_ms=self._now_ms(), message=why)
+            sees, now_ms = runtime.board.sees_tasks, self._now_ms()
+            self._silences[runtime.kind] = Silence(since_ms=now_ms, message=why, sees_tasks=sees)
         if self._group is not None:
             name = f"look again {runtime.kind.value}"
             self._group.create_task(self._look_at_all(runtime.kind), name=name)
@@ -354,8 +355,7 @@ class Supervisor:
         for other in self._slots.waiting_for(record):
             self.nudge(other)
 
-    # --- one coroutine per task
-    # -----------------------------------------------------------------------
+    # --- one coroutine per task -------------------------------------------------------------------
 
     def _attend(self, task_id: TaskId) -> None:
         if task_id not in self._attended and self._group is not None:

@@ -90,6 +90,8 @@ class Held:
     are none."""
     before_start: str = ""
     """The tasks that must end before this one can start, in words; empty if there are none."""
+    step_id: str = ""
+    """The container of `pre_start` that runs or is about to start."""
 
     @property
     def progress(self) -> tuple[int, HeldState]:
@@ -163,10 +165,12 @@ class Trouble:
 
 @frozen(kw_only=True)
 class Silence:
-    """A runtime that does not answer, so that nobody knows the state of its tasks."""
+    """A runtime that does not answer."""
 
     since_ms: int
     message: str
+    sees_tasks: bool = False
+    """Whether the state of its running tasks is known all the same."""
 
 
 @frozen(kw_only=True)

@@ -39,6 +39,7 @@ PARTS = {
         "revisions",
         "git",
         "health",
+        "sick-hosts",
         "logs",
         "jobs",
         "autoscale",

@@ -92,6 +92,9 @@ class ManagerNode:
     this manager was unlocked.
     """
 
+    fenced_services: Callable[[], list[str]] = list
+    """Returns the services that this node's agent has stopped for lack of a leader."""
+
     def __init__(
         self,
         identity: Identity,
@@ -361,7 +364,7 @@ class ManagerNode:
             self._membership,
             self.proposals.host_time_ms(),
             self.protection.needs_key,
-        )
+        ) | {"fenced": self.fenced_services()}
 
     async def leave_leadership(self, timeout_s: float) -> None:
         """Transfer leadership before stopping, if this node leads. Gives up after the timeout."""

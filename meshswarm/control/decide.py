@@ -6,9 +6,10 @@ from attrs import evolve, frozen
 
 from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
+from meshswarm.control.nodes.ailments import judge_ailments
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import give_up_tasks, revisit_replaced
-from meshswarm.control.nodes.misplaced_tasks import move_misfits
+from meshswarm.control.nodes.misplaced_tasks import mark_misfits_on, move_misfits
 from meshswarm.control.nodes.states import judge
 from meshswarm.control.owners import record_owners
 from meshswarm.control.pass_cache import Kept
@@ -109,6 +110,7 @@ def _decided(
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
+    judge_ailments(state)
     if not sets_rest(state):
         drive_takeovers(state, judged.silent_ms, liveness, policy)
         shape_sets(state)
@@ -124,6 +126,8 @@ def _decided(
     _each(_settle, state, visited)
     visited = _settle_by_rank(state, visited)
     revisit_replaced(state)
+    if state.commands:  # new tasks that fit only a sick node leave it as soon as they can
+        mark_misfits_on(state, state.sick_nodes)
     # The nodes' free resources are final only now.
     waiting = services_waiting(state.view)
     _each(explain_waiting, state, [service_id for service_id in visited if service_id in waiting])

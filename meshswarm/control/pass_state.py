@@ -242,7 +242,7 @@ class PassState:
     def stranded(self) -> frozenset[TaskId]:
         """Return the tasks in `replaced` whose successors have no node at the end of the pass.
 
-        A task that was to leave its node is stranded too if its successor is on the same node.
+        A task that was to leave its node is stranded too if its successor is no better off.
         """
         if self.is_full:
             return frozenset()  # the next pass may create and place the successors
@@ -250,12 +250,19 @@ class PassState:
         return frozenset(row.id for row in rows if self._is_stranded(row))
 
     def _is_stranded(self, replaced: Task) -> bool:
-        left = (replaced.revision, replaced.node_id) if replaced.leaves else None
+        sick = self.sick_nodes
+        left = sick if replaced.node_id in sick else {replaced.node_id}
         return any(
-            task.node_id is None or (task.revision, task.node_id) == left
+            task.node_id is None
+            or (replaced.leaves and task.revision == replaced.revision and task.node_id in left)
             for task in self.slots_of(replaced.service_id).rows_of((replaced.slot,))
             if task.is_live and task.id != replaced.id and task.id not in self.promised
         )
+
+    @cached_property
+    def sick_nodes(self) -> frozenset[NodeId]:
+        """Return the nodes that get only tasks that fit nowhere else. A pass judges them first."""
+        return frozenset(one.id for one in self.view.nodes.values() if one.ailments and one.is_sick)
 
     def wake(self, at_ms: int) -> None:
         """Make another pass at this instant, even if no row changes."""

@@ -8,7 +8,8 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.control.explain.sets import set_changes, switched, under_way
+from meshswarm.control.explain.losses import switched
+from meshswarm.control.explain.sets import set_changes, under_way
 from meshswarm.features.standby.agent.promises import BINDING_MS
 from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
@@ -21,7 +22,13 @@ from meshswarm.store.assignments import SetAssignment
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups.volume_sets import sets_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
-from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby, SetReport
+from meshswarm.store.topics.volume_sets import (
+    ReportDropped,
+    ReportFenced,
+    ReportOwner,
+    ReportStandby,
+    SetReport,
+)
 from meshswarm.store.view import View
 
 COPY_MS = 30_000
@@ -67,6 +74,14 @@ class SimulatedSets:
     def alone_ms(self, set_id: str) -> None:
         """Return None, since no lease ends in a forecast."""
 
+    def is_given_up(self, set_id: str) -> bool:
+        """Return False, for the same reason."""
+        return False
+
+    def has_any(self) -> bool:
+        """Return whether the cluster has a set."""
+        return bool(self._ideal.view.volume_sets)
+
     def _entry(self, before: View, _: Command, applied: Applied) -> None:
         if (view := applied.view).volume_sets is not before.volume_sets:
             for row in sorted_sets(view):
@@ -95,7 +110,10 @@ class SimulatedSets:
         is_free = not row.obstacle and all(t.status.state is not TaskState.RUNNING for t in users)
         kept = tuple(one.name for one in row.kept)
         report = ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, kept=kept)
-        if is_free and takeover and takeover.is_stopped and not takeover.snapshot:
+        if takeover and row.is_seized:
+            if not takeover.is_stopped:
+                yield ReportFenced(id=row.id, node_id=row.owner, takeover=takeover.number)
+        elif is_free and takeover and takeover.is_stopped and not takeover.snapshot:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif is_free and not row.is_ready and not row.is_ended:
             yield report

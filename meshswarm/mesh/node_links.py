@@ -72,7 +72,8 @@ async def reach(managers: Sequence[Link], node_id: NodeId) -> NodeLink:
         with suppress(Unavailable):
             await server.ready(SHORTCUT_TIMEOUT_S)
             return NodeLink(node_id, server)
-        return NodeLink(node_id, link)
+        # A manager's own agent asks that manager first, which has no better way than itself.
+        return NodeLink(node_id, next((one for one in reversed(managers) if one.is_up), link))
     raise Unavailable(failure or "no manager is known", hint="meshswarm node ls")
 
 

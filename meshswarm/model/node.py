@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.entry import AddressFacts
 from meshswarm.model.network import Wire
 from meshswarm.model.resources import DeviceOffer, Resources
@@ -23,6 +24,9 @@ MAX_EVENTS = 20
 
 SHUTTING_DOWN = "shutting down"
 """The event of a node whose host announced an orderly shutdown."""
+
+SICK, WELL = "sick", "well"
+"""The events of a node that has got an ailment, and of one that has none any more."""
 
 MAX_DOWNS = 16
 """How many of the times when a node went down are kept."""
@@ -107,8 +111,8 @@ class NodeEvent:
     """When the event happened, in log time."""
     event: str
     """`down`, `ready`, `unstable`, `restarting`, `shutting down`, `shut down`, `disk low`,
-    `disk ok`, `leader` for a manager that began to lead, or `forgot` for a leader that forgot a
-    dead worker."""
+    `disk ok`, `sick`, `well`, `leader` for a manager that began to lead, or `forgot` for a leader
+    that forgot a dead worker."""
     message: str = ""
 
 
@@ -149,9 +153,33 @@ class Node:
     `restart_ms` is set too, the node still runs and waits for its tasks to move."""
     number: int = 0
     """The number from which the node's addresses follow (`model.addresses`); 0 if it has none."""
+    symptoms: Symptoms = Symptoms()
+    """The last report of the node's present process."""
+    ailments: tuple[Ailment, ...] = ()
+    """The leader's verdict on the symptoms of all nodes."""
     version: Version = Version(0)
 
     @property
     def is_wired(self) -> bool:
         """Return whether the node takes part in networks across hosts."""
         return self.number > 0 and self.description.wire.is_usable
+
+    @property
+    def is_sick(self) -> bool:
+        """Return whether tasks are better off on a node without this node's ailments."""
+        return any(one.kind.harms_all_tasks and not one.is_shared for one in self.ailments)
+
+    @property
+    def is_sick_for_sets(self) -> bool:
+        """Return the same for volume sets, which suffer from every kind of ailment."""
+        return not all(one.is_shared for one in self.ailments)
+
+    @property
+    def sickness(self) -> str:
+        """Return the ailments as a clause; "" if the node has none, or is down."""
+        present = () if self.state is NodeState.DOWN else self.ailments
+        return ", and ".join(one.message for one in present)
+
+    def suffers(self, *kinds: AilmentKind) -> bool:
+        """Return whether the node has an ailment of one of these kinds."""
+        return any(one.kind in kinds for one in self.ailments)

@@ -83,6 +83,9 @@ class Aside:
     volumes: tuple[str, ...]
     at_ms: int
     """When the node set it aside, by its wall clock."""
+    size_bytes: int | None = None
+    written_ms: int | None = None
+    """The time of its last write. Both figures are None if it has too many files to look at."""
 
 
 @frozen(kw_only=True)

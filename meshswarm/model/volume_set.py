@@ -22,6 +22,12 @@ MAX_COPIES = 4
 KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
 
+ASIDE_PREFIX = "aside-"
+"""With an epoch, it names as a set's `base` the data of that epoch that a node has kept aside."""
+
+MAX_HISTORY = 50
+"""How many takeovers of a set are on record. Those without a loss are forgotten first."""
+
 _SNAPSHOT = re.compile(r"([0-9]{1,12})-([0-9]{1,15})-([0-9]{1,15})")
 _KEPT = re.compile(rf"{KEPT_PREFIX}[0-9]{{1,15}}-[0-9]{{1,15}}")
 
@@ -70,7 +76,7 @@ class CopyState(Enum):
     """The standby has no snapshot from which tasks could start."""
     WHOLE = "whole"
     BEHIND = "behind"
-    """The copy is whole, but the standby has not been able to renew it for a while."""
+    """The copy is complete, but has not been renewed for a while, or lacks the room to run."""
 
 
 @frozen(kw_only=True)
@@ -100,11 +106,11 @@ class TakeoverKind(Enum):
     """The reason why a set gets another owner, or other data."""
 
     LOST = "lost"
-    """The owner is down. Its last writes are lost."""
+    """The owner is down, or too sick to send its last writes. They are lost."""
     PLANNED = "planned"
     """The tasks stop, and the standby gets the last difference."""
     RESTORE = "restore"
-    """The tasks stop, and the owner returns to a kept snapshot."""
+    """The tasks stop, and the set returns to a kept snapshot or to data that is kept aside."""
 
 
 @frozen(kw_only=True)
@@ -118,13 +124,17 @@ class Takeover:
     """The next owner; None if the best offer decides."""
     began_ms: int = 0
     last_seen_ms: int = 0
-    """When a manager last heard the lost owner."""
+    """When a manager last heard the lost owner, or when a sick owner has fenced its tasks."""
     is_stopped: bool = False
-    """Whether all tasks with the set's volumes have ended."""
+    """Whether all tasks with the set's volumes have ended, or are fenced."""
     snapshot: str = ""
     """The owner's last snapshot in a planned takeover, or the kept one to restore."""
     is_accepted: bool = False
     """Whether a user has accepted a loss beyond `max_loss_s`."""
+    cause: str = ""
+    """What is wrong with an owner that is up, as a clause."""
+    unheard_ms: int = 0
+    """How long the tasks of a lost owner may have confirmed writes after its last sign of life."""
 
 
 @frozen(kw_only=True)
@@ -136,7 +146,15 @@ class Switch:
     target: NodeId
     at_ms: int
     lost_ms: int | None = 0
-    """How many milliseconds of writes before the source fell silent were lost; None if unknown."""
+    """At most this many milliseconds of writes were lost; None if that is not known."""
+    epoch: int = 0
+    """The epoch that has ended. This and the following are missing in records of release 0.4."""
+    source_name: str = ""
+    cause: str = ""
+    copied_ms: int = 0
+    """When the source took the snapshot that has taken over, by its wall clock; 0 if unknown."""
+    is_measured: bool = False
+    """Whether the source has returned, and has looked up its last write."""
 
 
 @frozen(kw_only=True)
@@ -207,6 +225,9 @@ class VolumeSet:
     """Why the last planned takeover was given up."""
     failed_ms: int = 0
     last_switch: Switch | None = None
+    earlier_switches: tuple[Switch, ...] = ()
+    way_back: int = 0
+    """The epoch that was lost with its owner, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
     version: Version = field(default=Version(0))
 
@@ -222,8 +243,18 @@ class VolumeSet:
 
     @property
     def is_lost(self) -> bool:
-        """Return whether the standbys are to take over from an owner that is down."""
+        """Return whether the standbys are to take over without the owner's last writes."""
         return self.takeover is not None and self.takeover.kind is TakeoverKind.LOST
+
+    @property
+    def is_seized(self) -> bool:
+        """Return whether they take over from an owner that is up, and must fence its tasks."""
+        return self.is_lost and self.takeover is not None and bool(self.takeover.cause)
+
+    @property
+    def history(self) -> tuple[Switch, ...]:
+        """Return the takeovers that are on record, the oldest first."""
+        return (*self.earlier_switches, self.last_switch) if self.last_switch else ()
 
     @property
     def title(self) -> str:

@@ -43,6 +43,7 @@ class NodeRoute:
     is_away: bool = False
     """Whether the node announced a restart or a shutdown, and has not returned."""
     is_drained: bool = False
+    is_sick: bool = False
     interfaces: tuple[str, ...] = ()
     """The host's own addresses, as in `AddressFacts`."""
 
@@ -168,6 +169,7 @@ def _node_route(node: Node) -> NodeRoute:
         is_down=node.state is NodeState.DOWN,
         is_away=node.restart_ms > 0 or node.is_shutting_down,
         is_drained=node.availability is Availability.DRAIN,
+        is_sick=node.is_sick,
         interfaces=facts.interfaces if (facts := node.description.floating) else (),
     )
 

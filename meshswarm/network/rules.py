@@ -246,6 +246,8 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         f'iifname "{WIRE}" {fit}',
         f'oifname "{WIRE}" {fit}',
     )
+    # Pings and promises still go there, so only TCP is refused.
+    yield _chain("guard_programs", _hook("filter", "output", 0), _refuse("ip daddr @lost")[0])
 
 
 def _untracked() -> Iterator[str]:

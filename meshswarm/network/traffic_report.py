@@ -106,6 +106,10 @@ def virtual_addresses(view: View, service: Service) -> dict[str, str]:
 def traffic_sentences(view: View, service: Service) -> Iterator[str]:
     """Yield where the service is reached, which tasks get that traffic, and why others do not."""
     ways, reports = list(_ways(view, service)), endpoint_reports(view, service.id)
+    present = {one.name for one in reports if one.standing is not Standing.LOST}
+    reports = [
+        one for one in reports if one.standing is not Standing.LOST or one.name not in present
+    ]
     if not reports and (not ways or service.spec.mode.is_job):
         return
     if ways:

@@ -1,5 +1,7 @@
 """Create the features' parts on a node's agent."""
 
+import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -17,6 +19,7 @@ from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import serve_paths
+from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
@@ -27,6 +30,7 @@ from meshswarm.mesh.node_links import serve_call
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_set import PoolFacts
+from meshswarm.node import systemd
 
 if TYPE_CHECKING:
     from meshswarm.features.images.agent.service import ImageService
@@ -53,6 +57,8 @@ def _add_disks(agent: Agent) -> None:
         watch.serve(agent.endpoint, docker, agent.settings.docker_host, agent.identity)
     agent.describers.append(watch.described)
     agent.parts["disks"] = watch.run
+    agent.parts["disk faults"] = watch.keep_examining
+    agent.symptoms.sources.append(lambda: watch.ailment)
 
 
 def _add_images(agent: Agent) -> "ImageService | None":
@@ -118,14 +124,22 @@ def _add_standby(agent: Agent, keys: KeyPair, fetch: Fetch | None) -> "BtrfsPool
         return None
     from meshswarm.features.standby.agent.btrfs.wiring import add_pool
 
+    deputy.dismiss(agent.data_dir)
     need_overlay = agent.traffic.need_overlay if agent.traffic else lambda is_needed: None
     datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)
     pool = add_pool(agent)
-    keeper = SetKeeper(agent, pool, datagrams, fetch)
+    keeper = SetKeeper(agent, pool, datagrams, fetch, is_supervised=systemd.is_supervised())
     keeper.on_sets = datagrams.take
     agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_sets = keeper
     agent.parts["volume sets"] = keeper.run
+    agent.parts["systemd"] = partial(systemd.restart_if_frozen, keeper.owns_any)
+
+    async def leave_deputy() -> None:
+        if datagrams.has_peers:
+            await asyncio.to_thread(deputy.appoint, agent.data_dir, keeper.charge(), keys)
+
+    agent.before_absence.append(leave_deputy)
     return pool
 
 

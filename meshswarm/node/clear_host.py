@@ -6,6 +6,7 @@ from pathlib import Path
 from meshswarm.agent.leftovers import leave_overlay, remove_containers
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.agent.keepalived import Keepalived
+from meshswarm.features.standby.agent import deputy
 from meshswarm.model.service import RuntimeKind
 from meshswarm.node.datadir import DataDir
 from meshswarm.settings import Settings, load_settings
@@ -20,6 +21,7 @@ def clear_host(settings: Settings) -> None:
     """
     cluster_id, node_id, engine = settings.cluster.id, settings.me.id, settings.agent.docker_host
     with DataDir.claim(settings.node.data_dir, cluster_id, node_id) as data_dir:
+        deputy.dismiss(data_dir.path / "agent")
         try:
             Keepalived(data_dir.path / "agent").retire()
         except OSError as error:

@@ -4,6 +4,7 @@ from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.cluster.members.sick_leader import leave_if_sick
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
@@ -67,6 +68,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     """Return the features' parts by name. They reach other nodes through this node's agent."""
     sources = sources_of(manager, endpoint, agent.reach)
     return {
+        "sick leader": partial(leave_if_sick, manager.driver, manager.proposals),
         "certificates": CertificateKeeper(manager, endpoint).run,
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,

@@ -51,7 +51,7 @@ from meshswarm.node.part_settings import (
 from meshswarm.node.role import Again, RoleWatch
 from meshswarm.node.root_access import keep_root_access
 from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.shutdown import empty_if_shutdown, serve_shutdowns
+from meshswarm.node.shutdown import empty_if_shutdown, hand_sets_over_if_stop, serve_shutdowns
 from meshswarm.node.start import NodeStart, addresses_of, refuse_lost_data, removed_node, start_of
 from meshswarm.settings import Settings
 
@@ -263,8 +263,12 @@ async def _prepare_stop(
         await agent.stop_tasks(STOP_TASKS_S)
     elif await empty_if_shutdown(settings, agent, manager, roles):
         await agent.announce_restart(settings.liveness.reboot_ms, ANNOUNCE_S)
-    elif settings.liveness.restart_ms:
-        await agent.announce_restart(settings.liveness.restart_ms, ANNOUNCE_S)
+    else:
+        await hand_sets_over_if_stop(settings, agent, roles)
+        if settings.liveness.restart_ms:
+            await agent.announce_restart(settings.liveness.restart_ms, ANNOUNCE_S)
+        for work in agent.before_absence if roles.is_asked_to_stop else ():
+            await work()
     if manager is not None:
         await manager.leave_leadership(HAND_OVER_S)
 
@@ -345,6 +349,7 @@ def _manager_parts(
 ) -> dict[str, Work]:
     serve_features(manager, endpoint, settings)
     serve_shutdowns(manager, endpoint)
+    manager.fenced_services = agent.fenced_services
     return {
         "manager": manager.run,
         "root access": partial(keep_root_access, manager, keys, settings.node.data_dir),

@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
-import subprocess
 
 from meshswarm.agent.agent import Agent
+from meshswarm.agent.init_system import host_shuts_down, is_stopped_for_good
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.control.nodes.shutdown import awaited_tasks
 from meshswarm.errors import MeshswarmError
@@ -12,14 +12,13 @@ from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.node import systemd
 from meshswarm.node.role import RoleWatch
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-ASK_S = 5.0
-"""How long the init system may take to answer. It is busiest when a shutdown begins."""
 
 ANSWER_S = 6.0
 """How long the cluster may fail to answer. That is enough for an election; then the host goes."""
@@ -36,26 +35,6 @@ AWAITED = "session.awaited"
 """The call with which a node asks for the names of the tasks that delay its shutdown."""
 
 MAX_NAMED = 10
-
-_SIGNS = {("systemctl", "is-system-running"): {"stopping"}, ("runlevel",): {"0", "6"}}
-"""Commands of init systems, and the last words that they print during a shutdown."""
-
-
-def host_shuts_down() -> bool:
-    """Return whether the init system says that the host is shutting down. Blocks."""
-    for command, words in _SIGNS.items():
-        try:  # `systemctl` fails in every state but `running`
-            done = subprocess.run(
-                command, capture_output=True, text=True, timeout=ASK_S, check=False
-            )
-        except subprocess.TimeoutExpired:
-            log.warning("%s did not say within %g s whether the host shuts down", command[0], ASK_S)
-        except OSError as error:
-            log.debug("%s does not say whether the host shuts down: %s", command[0], error)
-        else:
-            if words.intersection(done.stdout.split()[-1:]):
-                return True
-    return False
 
 
 def serve_shutdowns(manager: ManagerNode, endpoint: Endpoint) -> None:
@@ -82,6 +61,24 @@ async def empty_if_shutdown(
     if manager is not None:
         await manager.leave_leadership(HAND_OVER_S)
     return await _empty_host(agent, limit_s)
+
+
+async def hand_sets_over_if_stop(settings: Settings, agent: Agent, roles: RoleWatch) -> None:
+    """Let standbys take this node's volume sets if it will stay away. Nobody would copy them."""
+    limit_s, sets = settings.liveness.shutdown_ms / 1_000, agent.supervisor.volume_sets
+    if not (limit_s and roles.is_asked_to_stop and sets is not None and sets.has_any()):
+        return
+    if not await asyncio.to_thread(is_stopped_for_good):
+        return
+    agent.symptoms.sources.append(lambda: Ailment(AilmentKind.STOPPING, "its node was stopped"))
+    systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            await agent.symptoms.report()
+        async with asyncio.timeout(limit_s):
+            await _await_tasks(agent)
+    except (TimeoutError, MeshswarmError) as error:
+        log.warning("the node stops, and its volume sets stay: %s", str(error) or "no answer")
 
 
 async def _empty_host(agent: Agent, limit_s: float) -> bool:

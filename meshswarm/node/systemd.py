@@ -1,9 +1,14 @@
 """Fit the node into systemd, and report its state (sd_notify(3)). It also runs without systemd."""
 
+import asyncio
 import os
 import pwd
 import socket
+from collections.abc import Callable
 from contextlib import suppress
+
+FROZEN_S = 7
+"""How long a node with volume sets may stand still. The next one must be back before a takeover."""
 
 
 def supply_home() -> None:
@@ -37,3 +42,27 @@ def notify(state: str) -> None:
             out.sendto(state.encode(), address)
         except OSError:
             return
+
+
+def is_supervised() -> bool:
+    """Return whether systemd runs this process, and starts another if it fails."""
+    return "NOTIFY_SOCKET" in os.environ
+
+
+async def restart_if_frozen(is_needed: Callable[[], bool]) -> None:
+    """Let systemd replace this process if it stands still while `is_needed`, until cancelled.
+
+    A new process costs no writes. A takeover would lose all since this one has stopped copying.
+    """
+    is_armed = False
+    try:
+        while True:
+            if is_needed() != is_armed:
+                is_armed = not is_armed
+                notify(f"WATCHDOG_USEC={FROZEN_S * 1_000_000 * is_armed}")
+            elif is_armed:
+                notify("WATCHDOG=1")
+            await asyncio.sleep(1)
+    finally:
+        if is_armed:
+            notify("WATCHDOG_USEC=0")

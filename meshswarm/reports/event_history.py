@@ -17,7 +17,7 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
-from meshswarm.model.node import SHUTTING_DOWN, Node, NodeState
+from meshswarm.model.node import SHUTTING_DOWN, SICK, WELL, Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
@@ -372,7 +372,7 @@ def node_past(node: Node) -> Iterator[Event]:
         if (NodeState.DOWN.value, at_ms) not in recorded and at_ms != node.since_ms:
             yield _node(node, NodeState.DOWN.value, at_ms)
     state = state_in_words(node)
-    if (state, node.since_ms) not in recorded and state != SHUTTING_DOWN:
+    if (state, node.since_ms) not in recorded and state not in (SHUTTING_DOWN, SICK):
         yield _node(node, state, node.since_ms, node.message)
 
 
@@ -385,7 +385,7 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
     for one in node.events:
-        is_news = one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT, SHUTTING_DOWN)
+        is_news = one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT, SHUTTING_DOWN, SICK, WELL)
         if is_news and one not in known.events:
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:

@@ -29,8 +29,11 @@ class Phrases:
     view: View
 
     def __getitem__(self, attribute: str) -> str:
-        value = getattr(self.command, attribute)
+        value = getattr(self.command, "id" if attribute == "set" else attribute)
         match attribute:
+            case "set":
+                volumes = self.view.volume_sets.get(value)
+                return f"volume set {value}" if volumes is None else volumes.title
             case "node_id" | "member_id":
                 row = self.view.nodes.get(value) or self.view.members.get(value)
                 return value if row is None else row.name

@@ -162,18 +162,20 @@ REGISTRY: Mapping[type, Row] = {
         transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
     ),
     transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
-    set_commands.MoveSet: Row(takeovers.move, "move volume set {id} to {node_id}", needs=DEPLOY),
+    set_commands.MoveSet: Row(takeovers.move, "move {set} to {node_id}", needs=DEPLOY),
+    set_commands.SeizeSet: Row(takeovers.seize, "take {set} from its sick node", needs=DEPLOY),
+    set_commands.ReturnSet: Row(takeovers.go_back, "return {set} to its former node", needs=DEPLOY),
     set_commands.AcceptLoss: Row(
-        takeovers.accept_loss, "accept the loss of writes to volume set {id}", needs=DEPLOY
+        takeovers.accept_loss, "accept the loss of writes to {set}", needs=DEPLOY
     ),
     set_commands.KeepSnapshot: Row(
-        volume_sets.keep_snapshot, "keep a snapshot of volume set {id}", needs=DEPLOY
+        volume_sets.keep_snapshot, "keep a snapshot of {set}", needs=DEPLOY
     ),
     set_commands.DropSnapshot: Row(
-        volume_sets.drop_snapshot, "remove snapshot {name} of volume set {id}", needs=DEPLOY
+        volume_sets.drop_snapshot, "remove snapshot {name} of {set}", needs=DEPLOY
     ),
     set_commands.RestoreSnapshot: Row(
-        takeovers.restore, "return volume set {id} to snapshot {name}", needs=DEPLOY
+        takeovers.restore, "return {set} to snapshot {name}", needs=DEPLOY
     ),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
     member_commands.PutClientKey: Row(members.put_client_key, say.put_client_key),
@@ -279,12 +281,17 @@ REGISTRY: Mapping[type, Row] = {
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
-    set_commands.ReportOwner: Row(volume_sets.report_owner, "{node_id} reports on volume set {id}"),
+    set_commands.ReportOwner: Row(volume_sets.report_owner, "{node_id} reports on {set}"),
     set_commands.ReportStandby: Row(
-        takeovers.report_standby, "the copy of volume set {id} on {node_id} is {state}"
+        takeovers.report_standby, "the copy of {set} on {node_id} is {state}"
+    ),
+    node_commands.ReportSymptoms: Row(agents.report_symptoms, "{node_id} reports its symptoms"),
+    set_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {set}"),
+    set_commands.ReportLastWrite: Row(
+        takeovers.report_last_write, "{node_id} reports its last write to {set}"
     ),
     set_commands.ReportDropped: Row(
-        volume_sets.report_dropped, "{node_id} has removed its copy of volume set {id}"
+        volume_sets.report_dropped, "{node_id} has removed its copy of {set}"
     ),
     node_commands.AnnounceRestart: Row(
         agents.announce_restart,
@@ -365,24 +372,27 @@ REGISTRY: Mapping[type, Row] = {
         owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
-    set_commands.ShapeSet: Row(volume_sets.shape, "put volume set {id} on {node_id}"),
+    set_commands.ShapeSet: Row(volume_sets.shape, "put {set} on {node_id}"),
     set_commands.SetStandbys: Row(
         volume_sets.set_standbys,
-        lambda c, _: f"volume set {c.id} has {count(len(c.node_ids), 'standby')}",
+        lambda c, view: f"{say.Phrases(c, view)['set']} has {count(len(c.node_ids), 'standby')}",
     ),
-    set_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of volume set {id}: {kind}"),
-    set_commands.NoteStopped: Row(
-        takeovers.note_stopped, "the tasks of volume set {id} have ended"
-    ),
-    set_commands.CancelTakeover: Row(
-        takeovers.cancel, "cancel the takeover of volume set {id}{message}"
-    ),
-    set_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes volume set {id} over"),
+    set_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {set}: {kind}"),
+    set_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {set} have ended"),
+    set_commands.CancelTakeover: Row(takeovers.cancel, "cancel the takeover of {set}{message}"),
+    set_commands.CloseWayBack: Row(takeovers.close_way_back, "{set} works on its new node"),
+    set_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes {set} over"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,
         lambda c, _: f"network {c.network.name} has {count(len(c.network.services), 'service')}",
     ),
     network_commands.ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
+    node_commands.SetAilments: Row(
+        nodes.set_ailments,
+        lambda c, view: (
+            f"node {say.Phrases(c, view)['node_id']} is {'sick' if c.ailments else 'well'}"
+        ),
+    ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
 }

@@ -84,6 +84,9 @@ WITH_REPOSITORY = (0, 4)
 WITH_RECOVERY = (0, 4)
 """The first release whose rollouts trust health checks, and end their pauses by themselves."""
 
+WITH_AILMENTS = (0, 5)
+"""The first release whose nodes report what ails them."""
+
 
 @cache
 def news_since(release: Version) -> News:

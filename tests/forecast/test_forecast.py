@@ -98,7 +98,8 @@ def test_what_stays_down_says_why_node_by_node() -> None:
             was_down=False,
             state="running",
             reason="node_down",
-            message="its node is down: nothing was heard from it for 4 s; it goes on there when "
+            message="its node is down: nothing was heard from it for at least 4 s; "
+            "it goes on there when "
             "the node returns, because no other node takes it: no suitable node: 2 of 3 lack "
             "node.hostname==c; 1 is down",
             refusals={

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.agent import init_system
 from meshswarm.cli.configs.commands import example_text
 from meshswarm.cluster.outbound import command
 from meshswarm.node import lifecycle, shutdown, systemd
@@ -38,8 +39,8 @@ def test_a_shutdown_is_told_from_a_restart(
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(shutdown, "ASK_S", 60.0)
-    assert expected == shutdown.host_shuts_down()
+    monkeypatch.setattr(init_system, "ASK_S", 60.0)
+    assert expected == init_system.host_shuts_down()
 
 
 def test_the_log_says_if_the_init_system_is_too_busy_to_answer(
@@ -48,8 +49,8 @@ def test_the_log_says_if_the_init_system_is_too_busy_to_answer(
     (tmp_path / "systemctl").write_text("#!/bin/sh\nwhile :; do :; done\n")
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(shutdown, "ASK_S", 0.01)
-    assert not shutdown.host_shuts_down()
+    monkeypatch.setattr(init_system, "ASK_S", 0.01)
+    assert not init_system.host_shuts_down()
     assert "systemctl did not say within 0.01 s whether the host shuts down" in caplog.text
 
 

@@ -28,6 +28,8 @@ BITES: dict[Mistake, tuple[int, str]] = {
     standbys.moves_before_the_last_snapshot: (3, "a planned move of .* loses writes"),
     standbys.prefers_the_older_copy: (16, "an older copy of .* wins"),
     standbys.understates_the_loss: (54, "loses .* but .* are stated"),
+    standbys.renews_while_seized: (1, TWO),
+    standbys.drops_the_deputy: (1, "although the faults are harmless"),
     standbys.begins_empty: (3, "with other data: 0 writes"),
     standbys.keeps_nothing_aside: (3, "has not kept the writes"),
     standbys.keeps_all_snapshots: (1, "snapshots pile up"),

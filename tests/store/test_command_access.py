@@ -120,6 +120,8 @@ def about(name: str) -> list[Simple]:
         restore(name),
         CancelTransfer(id=name),
         sets.MoveSet(id=name, node_id=None),
+        sets.SeizeSet(id=name, epoch=1),
+        sets.ReturnSet(id=name, epoch=1),
         sets.AcceptLoss(id=name, takeover=1),
         sets.KeepSnapshot(id=name),
         sets.DropSnapshot(id=name, name="kept-1-1"),

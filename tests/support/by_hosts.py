@@ -17,7 +17,7 @@ LONGEST = (
 )
 """These start after the files with the marker `servers`. CI's table of files shows the order."""
 
-ON_SERVERS = ("tests/rig/test_over_ssh.py", "tests/rig/test_upgrade.py")
+ON_SERVERS = tuple(f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts"))
 """They run one after the other, beside the tutorial. Each file's servers take 5 GB of memory."""
 
 

@@ -5,6 +5,7 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.ids import NodeId
+from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.task import Task, TaskState
@@ -13,6 +14,7 @@ from meshswarm.model.volume_set import CopyState, PoolFacts, StandbyPolicy, Volu
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.volume_sets import set_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.topics.nodes import ReportSymptoms
 from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, ReportStandby, SetReport
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
@@ -73,6 +75,10 @@ class SetWorld(ModelWorld):
         for spec in specs:
             assert self.propose(PutService(spec=spec)).error is None
         self.work()
+
+    def sicken(self, one: Node, *kinds: AilmentKind) -> None:
+        """Let the node report these ailments, and no others."""
+        self.do(symptoms_report(one, *kinds))
 
     def wait(self, duration_ms: int) -> None:
         """Let time pass. The leader wakes up only when it has asked for that."""
@@ -163,3 +169,9 @@ def standby_report(
 ) -> ReportStandby:
     """Return a standby's report on the row's revision."""
     return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)
+
+
+def symptoms_report(one: Node, *kinds: AilmentKind) -> ReportSymptoms:
+    """Return a node's report that it has these ailments."""
+    symptoms = Symptoms(ailments=tuple(Ailment(kind, f"its {kind.value} fails") for kind in kinds))
+    return ReportSymptoms(node_id=one.id, incarnation=one.incarnation, symptoms=symptoms)

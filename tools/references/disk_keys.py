@@ -66,6 +66,8 @@ SECTIONS = (
             "volumes": "The volumes that it contains",
             "node": "Node that keeps it",
             "since": "When the node set it aside",
+            "size_bytes": "Its size; null if it has too many files to count",
+            "last_write": "When a task last wrote to it; null if it has too many files",
         },
     ),
     (

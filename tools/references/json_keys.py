@@ -191,6 +191,7 @@ SECTIONS = (
             "role": one_of(NodeRole),
             "state": one_of(NodeState),
             "restarting": "Whether it announced a restart and may still return in time",
+            "sickness": "Why it cannot serve its tasks although it is up; empty if it can",
             "shutting_down": "Whether its host announced a shutdown and has not returned since",
             "availability": one_of(Availability),
             "runtimes": "What it runs tasks with: `docker`, `process`",

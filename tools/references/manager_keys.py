@@ -23,6 +23,7 @@ MEANINGS = {
     "metrics": "Its measurements",
     "clock_ms": "The time of its clock when it answered, in milliseconds",
     "unlock_key": "The id of the unlock key that it needs after a restart, or `null`",
+    "fenced": "The services that its node has stopped because their leases ran out",
     "git_programs": "Whether its host has each program that the git sources need",
     "unreached": "The other managers to which it has no connection, with the reasons",
     "address": "Where it listens",

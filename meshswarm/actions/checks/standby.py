@@ -5,6 +5,7 @@ from itertools import filterfalse
 
 from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
+from meshswarm.control.explain.sets import weaknesses
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.standbys import can_run
@@ -230,6 +231,8 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
     if bare:
         said = f"the standby copy of {listed(bare, most=MOST_NAMED)} is not whole yet"
         tell(note(f"{said}, so no node can take over; `meshswarm volume ls` shows its state"))
+    for text in (text for row in rows for text in weaknesses(view, row)):
+        tell(warning(text))
     covered = {name for row in rows for name in row.services}
     lasting = (one for one in specs if not (one.mode.is_global or one.mode.is_job or one.standby))
     alone = [one.name for one in lasting if one.name not in covered and _keeps_data(one)]

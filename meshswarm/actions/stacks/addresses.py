@@ -7,6 +7,8 @@ from attrs import frozen
 
 from meshswarm.entry.labels import Router
 from meshswarm.entry.routing import route, sources_of
+from meshswarm.entry.services import goes_to_zero
+from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node
@@ -33,11 +35,18 @@ class Address:
 
 
 def addresses_of(view: View, stack: str) -> dict[str, tuple[Address, ...]]:
-    """Return the routes and then the published ports of each service that has any.
+    """Return the routes and then the published ports of each service that can answer.
 
     The view needs the services, tasks, nodes and HTTP entries.
     """
-    return service_addresses(view, view.services_of(stack))
+    return service_addresses(view, (one for one in view.services_of(stack) if _answers(view, one)))
+
+
+def _answers(view: View, service: Service) -> bool:
+    """Return whether a task serves, or a request would start one."""
+    tasks = (one for one in view.tasks_of(service.id) if one.node_id is not None)
+    standings = {standing_of(one, view.nodes.get(one.node_id or NodeId(""))) for one in tasks}
+    return Standing.SERVING in standings or goes_to_zero(service.spec)
 
 
 def service_addresses(view: View, services: Iterable[Service]) -> dict[str, tuple[Address, ...]]:

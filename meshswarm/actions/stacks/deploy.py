@@ -177,7 +177,8 @@ async def submit(
             tell(info(line))
         warn(tell, sorted(set(left_behind(before, spec.name, versions))))
         unchanged = {name for name, effect in effects if effect == "unchanged"}
-        await try_again(client, with_same_tasks(before, part.services, unchanged), tell)
+        same = with_same_tasks(before, part.services, unchanged)
+        await try_again(client, same, tell, starts_ended=choices.starts_ended)
     return Submitted(
         spec=part,
         is_whole=not choices.only,

@@ -59,6 +59,8 @@ class Choices:
     """The full names of the only services and jobs that `deploy` changes; empty for all."""
     keeps_orphans: bool = False
     """Whether `deploy` keeps the services and jobs that the file lacks, as Compose does."""
+    starts_ended: bool = False
+    """Whether services that have completed run again, unless others wait for their completion."""
     git_attempt: int = 0
     """If a git source deploys, the attempt that must still be due when the stack changes."""
 

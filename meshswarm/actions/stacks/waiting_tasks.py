@@ -9,6 +9,7 @@ from meshswarm.actions.events import Tell, info
 from meshswarm.actions.waiting.slots import slot_name
 from meshswarm.client import Client
 from meshswarm.control.rollouts.turns import policy_of
+from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
@@ -41,11 +42,14 @@ def with_same_tasks(
     }
 
 
-async def try_again(client: Client, names: Collection[str], tell: Tell) -> None:
+async def try_again(
+    client: Client, names: Collection[str], tell: Tell, *, starts_ended: bool = False
+) -> None:
     """Give those of these services that have failed a new attempt.
 
     Services that have failed for good run again, rollouts that failures have paused continue, and
-    tasks that wait after failures start at once.
+    tasks that wait after failures start at once. With `starts_ended`, completed services run again
+    too.
     """
     if not names:
         return
@@ -54,11 +58,13 @@ async def try_again(client: Client, names: Collection[str], tell: Tell) -> None:
     )
     for name in sorted(names):
         if (service := view.service_named(name)) is not None:
-            await _revive(client, view, service, tell)
+            await _revive(client, view, service, tell, starts_ended=starts_ended)
     await _end_delays(client, view, waiting(view, names), tell)
 
 
-async def _revive(client: Client, view: View, service: Service, tell: Tell) -> None:
+async def _revive(
+    client: Client, view: View, service: Service, tell: Tell, *, starts_ended: bool
+) -> None:
     """Run the service again or resume its rollout, if it has failed."""
     name, rollout = service.spec.name, view.rollouts.get(service.id)
     try:
@@ -69,8 +75,21 @@ async def _revive(client: Client, view: View, service: Service, tell: Tell) -> N
             step = policy_of(view, service).step
             await client.propose(ResumeRollout(service_id=service.id, step=step))
             tell(info(f"the rollout of {name} was paused after a failure; it continues now"))
+        elif starts_ended and _has_ended(view, service):
+            await client.propose(RestartService(service_id=service.id))
+            tell(info(f"{name} had ended; it runs again now"))
     except (NotFound, Invalid) as error:  # the service is gone, or its rollout has ended meanwhile
         tell(info(f"{name} is not tried again: {error.message}"))
+
+
+def _has_ended(view: View, service: Service) -> bool:
+    """Return whether a slot has ended for good, although nothing waits for its completion."""
+    rollout = view.rollouts.get(service.id)
+    is_paused = rollout is not None and rollout.phase.is_paused
+    if service.spec.mode.is_job or runs_to_its_end(view, service) or is_paused:
+        return False
+    ended = (slot for slot in slots_wanted(view, service) if slot.live is None)
+    return any(stays_down(slot, service.spec.task.restart, service.revision) for slot in ended)
 
 
 def _has_failed_for_good(view: View, service: Service) -> bool:

@@ -4,27 +4,39 @@ import asyncio
 from collections.abc import Callable
 from contextlib import aclosing
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.checks.standby import why_unfit
 from meshswarm.actions.events import Accepted, Tell, ignore, info
+from meshswarm.actions.standby.copies import asides, copy_statuses
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
+from meshswarm.control.explain import losses
+from meshswarm.control.explain.losses import lack_of, return_in_words, writes_in_words
+from meshswarm.control.explain.sets import is_deputised
 from meshswarm.control.standby.standbys import is_open
-from meshswarm.control.standby.takeovers import best_offer
+from meshswarm.control.standby.takeovers import best_offer, takers_of
+from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
-from meshswarm.formats.wording import listed, seconds, span
+from meshswarm.formats.wording import listed, seconds
+from meshswarm.ids import NodeId
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node
-from meshswarm.model.volume_set import CopyState, TakeoverKind, VolumeSet, order_of
-from meshswarm.reports.wording import instant
+from meshswarm.model.volume_set import CopyState, Takeover, TakeoverKind, VolumeSet
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import find_set, members_of, sets_by_volume
+from meshswarm.store.lookups.volume_sets import (
+    copied_ms,
+    find_set,
+    members_of,
+    sets_by_volume,
+    way_back_of,
+)
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import refuse_slot
-from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet
+from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet, ReturnSet, SeizeSet
 from meshswarm.store.view import View
 
 Step = Callable[[View, VolumeSet], str]
@@ -70,8 +82,8 @@ def switched(row: VolumeSet) -> Step:
     def step(view: View, now: VolumeSet) -> str:
         if now.epoch > row.epoch:
             if now.last_switch and now.last_switch.kind is TakeoverKind.LOST and not row.is_lost:
-                owner = name_of(view, now.owner)
-                raise MeshswarmError(f"{owner} has taken {row.title} over from a lost node instead")
+                said = losses.switched(view, now, now.last_switch)
+                raise MeshswarmError(f"the last writes could not be sent: {said}")
             return ""
         if now.takeover is not None:
             is_stopped = now.takeover.is_stopped or now.is_lost
@@ -94,6 +106,21 @@ async def follow_switch(
     """Wait until the set is taken over, and its services run. Raises if that is given up."""
     view = await follow(client, row, switched(row), wait_s, tell)
     tell(accepted(row, effect))
+    await _await_services(client, view, row, wait_s, tell)
+
+
+async def await_arrival(client: Client, row: VolumeSet, wait_s: float, tell: Tell) -> None:
+    """If the set has left the epoch of `row`, wait until its services run, and say where."""
+    view = await client.read(*TABLES)
+    now = view.volume_sets.get(row.id)
+    if now is not None and now.last_switch is not None and now.epoch > row.epoch:
+        await _await_services(client, view, now, wait_s, tell)
+        tell(info(losses.switched(view, now, now.last_switch)))
+
+
+async def _await_services(
+    client: Client, view: View, row: VolumeSet, wait_s: float | None, tell: Tell
+) -> None:
     services = (spec for spec in members_of(view, row) if spec.name in view.service_ids)
     goal = Goal(whole=frozenset(spec.name for spec in services), any_revision=True)
     await wait(client, goal, wait_s or WAIT_S, tell)
@@ -126,9 +153,14 @@ async def move(
 
 def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> None:
     cannot = f"{row.title} cannot move to {target.name}"
+    if row.is_seized:
+        raise Conflict(f"{cannot}: its standby is taking over", hint="meshswarm volume ls")
     if row.is_lost:
         way = prospect_of(view, row)
         raise Conflict(f"{cannot}: {name_of(view, row.owner)} is down, and {way}")
+    if row.owner in view.nodes and view.nodes[row.owner].suffers(AilmentKind.BROKEN_POOL):
+        hint = f"meshswarm volume takeover {row.names[0]}"
+        raise Conflict(f"{cannot} without loss: its pool can take no last snapshot", hint=hint)
     if target.id == row.owner:
         hint = f"meshswarm volume move {row.names[0]} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
@@ -157,7 +189,7 @@ class PlannedTakeover:
     """A takeover that waits for a user's word."""
 
     row: VolumeSet
-    command: AcceptLoss
+    command: AcceptLoss | SeizeSet | ReturnSet
     loss: str
     """A sentence that says which node takes over, and what is lost."""
 
@@ -167,24 +199,64 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     view = await client.read(*TABLES)
     row = set_with(view, volume)
     owner = name_of(view, row.owner)
-    if row.takeover is None or not row.is_lost:
+    command: AcceptLoss | SeizeSet
+    if row.takeover is not None and row.is_lost:
+        command = AcceptLoss(id=row.id, takeover=row.takeover.number)
+    elif row.owner in view.nodes and view.nodes[row.owner].sickness:
+        command = SeizeSet(id=row.id, epoch=row.epoch)
+    else:
         raise Conflict(
-            f"{row.title} is on {owner}, which is not down",
+            f"{row.title} is on {owner}, which is neither down nor sick",
             hint=f"to move it without loss: meshswarm volume move {volume} --to NODE",
         )
-    if (best := best_offer(view, row)) is None:
-        way = prospect_of(view, row)
-        raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
-    node_id, offer = best
-    lost = f"all writes after {instant(order_of(offer.snapshot)[2]) or 'its last snapshot'}"
-    if offer.lacks_ms is not None:
-        lost = f"up to {span(offer.lacks_ms)} of writes"
+    node_id, lost = await _best_copy(client, view, row)
     return PlannedTakeover(
         row=row,
-        command=AcceptLoss(id=row.id, takeover=row.takeover.number),
+        command=command,
         loss=f"the copy of {row.title} on {name_of(view, node_id)} may lack {lost}; "
         f"if {owner} returns, it keeps them aside",
     )
+
+
+async def _best_copy(client: Client, view: View, row: VolumeSet) -> tuple[NodeId, str]:
+    """Return the node that would take over, and the writes that it lacks."""
+    if (best := best_offer(view, row)) is not None:
+        return best[0], lack_of(row, best[1])
+    # Standbys make no offer while the tasks may still run.
+    may_run = not is_lost(view, row.owner) or is_deputised(view, row)
+    statuses = await copy_statuses(client, view) if may_run else {}
+    copies = [
+        (copied_ms(row, status.snapshot), one.node_id)
+        for one in takers_of(view, row)
+        if (status := statuses.get((row.id, one.node_id))) is not None and status.snapshot
+    ]
+    if not copies:
+        way = prospect_of(view, row)
+        raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
+    after_ms, node_id = max(copies)
+    return node_id, writes_in_words(None, after_ms)
+
+
+async def plan_return(client: Client, volume: str) -> PlannedTakeover:
+    """Return what the way back to a lost owner's data gives up. Raises `Conflict` without one."""
+    view = await client.read(*TABLES)
+    row = set_with(view, volume)
+    if (lost := way_back_of(view, row)) is None:
+        raise Conflict(
+            f"{row.title} has no way back: that needs a lost node that works again, and tasks "
+            "that have not worked without it",
+            hint="meshswarm volume aside ls",
+        )
+    kept, _ = await asides(client, view)
+    if (lost.source, row.id, lost.epoch) not in {
+        (on.id, one.set_id, one.epoch) for on, one in kept
+    }:
+        raise Conflict(
+            f"{name_of(view, lost.source)} no longer has its data of {row.title}",
+            hint="meshswarm volume aside ls",
+        )
+    command = ReturnSet(id=row.id, epoch=lost.epoch)
+    return PlannedTakeover(row=row, command=command, loss=return_in_words(view, row, lost))
 
 
 async def take_over(
@@ -194,5 +266,8 @@ async def take_over(
     await client.propose(plan.command)
     if wait_s is None:
         tell(accepted(plan.row, "taking over"))
-    else:
-        await follow_switch(client, plan.row, "taken over", wait_s, tell)
+        return
+    row = plan.row
+    if isinstance(plan.command, SeizeSet):  # so that the loss is expected
+        row = evolve(row, takeover=Takeover(number=0, kind=TakeoverKind.LOST))
+    await follow_switch(client, row, "taken over", wait_s, tell)

@@ -23,10 +23,11 @@ from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.job import RunPhase
-from meshswarm.model.node import NodeState
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
-from meshswarm.model.service import RestartPolicy, Service, TaskSpec
+from meshswarm.model.service import RestartPolicy, RuntimeKind, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
 from meshswarm.store.handlers.files import is_as_asked
@@ -289,7 +290,7 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
     """Yield the slots that the service should have, and those that still have to stop."""
     held = slots_of(view.tasks_of(service.id))
     if service.spec.mode.is_global:
-        wanted = [n for n in view.sorted_nodes() if n.state is NodeState.READY]
+        wanted = [n for n in view.sorted_nodes() if _takes_tasks(n, service)]
         placed = with_anchors(view, service)
         missing = {node.id: node.name for node in wanted if belongs_on(placed, node)}
         kept = [slot for slot in held if slot.node_id in missing]
@@ -314,10 +315,17 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
         full = service.spec.name
         yield SlotProgress(name=full, service=full, state="surplus", why=why)
     for slot in held:
-        if slot not in kept:
+        node = view.nodes.get(slot.node_id) if slot.node_id else None
+        # The task of a global service on a node that is away is replaced when the node returns.
+        if slot not in kept and (node is None or _takes_tasks(node, service)):
             for task in slot.tasks:
                 if not task.status.state.is_terminal:
                     yield _leaving(view, task)
+
+
+def _takes_tasks(node: Node, service: Service) -> bool:
+    needs_engine = service.spec.task.runtime is RuntimeKind.DOCKER
+    return node.state is NodeState.READY and not (needs_engine and node.suffers(AilmentKind.ENGINE))
 
 
 def _absent(
@@ -359,6 +367,7 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
     others = [task for task in (*slot.stopping, *slot.surplus) if task is not newest]
     must_complete = service.spec.mode.is_job or runs_to_its_end(view, service)
     runs = is_current and newest.is_healthy and not others and not must_complete
+    runs &= newest.status.reason is not Reason.RUNTIME_UNAVAILABLE
     now_ms = max(goal.now_ms, view.clock_ms)
     is_watched = runs and not is_stable(view, service, slot, newest, now_ms)
     found = SlotProgress(

@@ -77,6 +77,9 @@ class KernelFence:
                 f"add rule {table} {hook} {device} 1 accept",  # the index of loopback
                 f"add rule {table} {hook} jump gate",
             ]
+        lines.append(
+            f"add rule {table} postrouting tcp flags & rst == rst accept"
+        )  # it has no data
         return "\n".join(lines)
 
     def remove(self) -> None:

@@ -15,6 +15,7 @@ from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.saved.last_contact import ContactFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import TaskRecord
+from meshswarm.agent.volumes.sets import is_given_up
 from meshswarm.errors import Unavailable
 from meshswarm.ids import TaskId
 
@@ -42,6 +43,8 @@ class NodeLease:
         """Create the part that gives the deadlines of the supervisor's tasks to the fence."""
 
         def renewed_ms(record: TaskRecord) -> int:
+            if is_given_up(supervisor.volume_sets, record):
+                return self._boot_ms() - round(1_000 * (record.stop_after_s or 0))
             # The clock is read first, so that a pause in between makes the time earlier.
             return max(self._boot_ms() - supervisor.alone_ms(record), self.lease.contact_ms)
 

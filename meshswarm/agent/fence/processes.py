@@ -67,5 +67,26 @@ def nftables_of(processes: Sequence[Mark]) -> Nftables:
     raise OSError("it shares the network of its host" if pids else "its processes are not visible")
 
 
+def reset_connections(first: Mark) -> None:
+    """Reset the TCP connections of the container with this process, so that its clients find out.
+
+    The container must have a network namespace of its own. Raises `OSError`.
+    """
+    command = ("ss", "--kill", "--tcp", "--numeric", "not dst 127.0.0.0/8 and not dst [::1]")
+    with open(_net(first.pid), "rb") as file:
+        is_ours = os.path.samestat(os.fstat(file.fileno()), os.stat(_net(os.getpid())))
+        if first.is_alive and not is_ours:
+            programs.inside(file.fileno(), lambda: programs.run(*command))
+
+
+def mounted_by_containers() -> set[str]:
+    """Return the folders that living containers mount, each as a path within its file system."""
+    found: set[str] = set()
+    for pid in filter(_containers_of, filter(str.isdigit, os.listdir("/proc"))):
+        with suppress(OSError), open(f"/proc/{pid}/mountinfo", errors="replace") as file:
+            found.update(line.split()[3] for line in file)  # or the process has ended
+    return found
+
+
 def _net(pid: int) -> str:
     return f"/proc/{pid}/ns/net"

@@ -34,10 +34,16 @@ def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
     if (after_s := record.stop_after_s) is None:
         return None
     if held is not None:
-        is_starting = held.state is HeldState.CREATED and not held.before_start
+        is_starting = held.state is HeldState.CREATED and bool(
+            held.step_id or not held.before_start
+        )
         if not (record.runs or (is_starting and status.state >= TaskState.STARTING)):
             return None
-        runtime, runtime_id, signal = held.runtime, held.runtime_id, held.stop_signal
+        runtime, runtime_id, signal = (
+            held.runtime,
+            held.step_id or held.runtime_id,
+            held.stop_signal,
+        )
         grace_s = spec.stop_grace_period_s if spec else held.grace_s
     elif spec is not None and not record.looked and status.state is TaskState.RUNNING:
         runtime, runtime_id, signal = spec.runtime, status.runtime_id, "SIGTERM"
@@ -107,6 +113,22 @@ class Renewals:
         await self._save()
         if not await self.renew() and record.assignment and record.assignment.volume_set:
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, self._failure)
+
+    async def before_step(self, task_id: TaskId) -> None:
+        """Do the same for a container of the task's `pre_start`, if the task has a lease."""
+        if task_id in self._known:
+            await self.before_start(self._records[task_id])
+
+    def of_sets(self) -> dict[str, list[Leased]]:
+        """Return the running tasks with their present deadlines, by their volume set or ""."""
+        found: dict[str, list[Leased]] = {}
+        for record in filter(None, map(self._records.get, sorted(self._known))):
+            set_id = record.assignment.volume_set if record.assignment else ""
+            if record.is_wanted and (task := leased_of(record, self._renewed_ms(record))):
+                found.setdefault(set_id, []).append(
+                    evolve(task, can_be_cut=not self._obstacle(record))
+                )
+        return found
 
     async def run(self) -> None:
         """Renew the deadlines until cancelled. The fence then keeps the last ones."""

@@ -150,6 +150,11 @@ class Watched:
             self.marker.touch()
         except OSError as error:  # the agent also learns it from the next answer
             log.warning("cannot note that: %s", error)
+        if self.fence is not None and self.first is not None:
+            try:
+                processes.reset_connections(self.first)
+            except OSError as error:
+                log.warning("cannot reset its connections: %s", error)
 
     def _end(self, marks: list[Mark], now_ms: int, *, is_late: bool) -> None:
         order, over_ms = self.order, now_ms - self.until_ms
@@ -207,6 +212,9 @@ class Watchdog:
             task.until_ms = min(task.until_ms, boot_ms() + task.order.lease_ms)
         for key, values in request["tasks"].items():
             order = Order(**{name: values[name] for name in values.keys() & _FIELDS})
+            known = self.tasks.get(key)
+            if known is not None and known.order.container != order.container and not known.is_cut:
+                self.tasks.pop(key).close()  # a container of `pre_start` has ended
             if key in self.tasks:
                 self.tasks[key].take(order)
                 continue
@@ -262,17 +270,22 @@ class Watchdog:
 _FIELDS = fields_dict(Order).keys()
 
 
-def main() -> None:
-    """Start a watchdog in a session of its own, print its process id, and end.
-
-    The arguments are the folder for markers, and the descriptor of the listening socket.
-    """
+def detach() -> None:
+    """Go on in a new process and session. This process prints the new one's id, and ends."""
     if pid := os.fork():
         os.write(1, b"%d\n" % pid)
         os._exit(0)
     os.setsid()
     os.dup2(2, 1)  # the agent reads standard output until its end
     logging.basicConfig(format="%(asctime)s %(message)s")
+
+
+def main() -> None:
+    """Start a watchdog in a session of its own, print its process id, and end.
+
+    The arguments are the folder for markers, and the descriptor of the listening socket.
+    """
+    detach()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # each container takes one
     Watchdog(Path(sys.argv[1])).serve(socket.socket(fileno=int(sys.argv[2])))

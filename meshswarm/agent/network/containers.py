@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.agent.network import programs
+from meshswarm.agent.network import programs, resets
 from meshswarm.agent.network.nftables import Nftables
 from meshswarm.ids import TaskId
 from meshswarm.network import rules
@@ -57,6 +57,13 @@ class Namespace:
         gone, self._loaded = _tasks_of(self._loaded) - _tasks_of(balancing), balancing
         for address in gone if gone and self._uses_udp() else ():
             programs.inside(self.descriptor, partial(programs.forget_flows, "--reply-src", address))
+
+    def reset(self, tasks: Mapping[str, str]) -> None:
+        """Reset the connections to these tasks, given as in `DeadEnds`. Raises `OSError`."""
+        peers = resets.peers_of(self._pid)
+        for address, virtual in tasks.items():
+            if address in peers or virtual in peers:
+                programs.inside(self.descriptor, partial(resets.reset, address))
 
     def _uses_udp(self) -> bool:
         """Return whether there is a UDP socket besides that of the engine's resolver."""
@@ -110,6 +117,11 @@ class Containers:
                     failure = error
         if failure is not None:
             raise failure
+
+    def reset(self, tasks: Mapping[str, str]) -> None:
+        """Reset the connections of all containers to these tasks. Raises `OSError`."""
+        for namespace in self._open.values() if tasks else ():
+            namespace.reset(tasks)
 
     def borrow(self, task_id: TaskId) -> int | None:
         """Return a new descriptor of the task's namespace, which the caller closes."""

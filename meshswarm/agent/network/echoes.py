@@ -6,13 +6,14 @@ Their kernels answer our pings, so a node whose agent is away does not count as 
 import socket
 import time
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, WIRE
+from meshswarm.network.link_health import LinkHealth
 from meshswarm.network.outlook import Outlook
 
 WAIT_S = 0.7
@@ -20,6 +21,9 @@ MISSES = 3
 """A node is silent after this many pings in a row without an answer within `WAIT_S`."""
 
 MOST_NAMED = 5
+
+MOST_PACKETS = 100_000
+"""How many packets one round reads."""
 
 _REQUEST = bytes.fromhex("0800f7ff00000000")
 """An ICMP echo request without identifier and data, with its checksum (RFC 792)."""
@@ -30,40 +34,57 @@ class Echoes:
 
     def __init__(self) -> None:
         self._misses: Counter[NodeId] = Counter()
+        self.links: Mapping[NodeId, LinkHealth] = {}
 
     def silent(self, outlook: Outlook, weight: int = 1) -> frozenset[NodeId]:
         """Ping the other nodes, and return those that are silent. Blocks; raises `OSError`.
 
         A missing answer counts as `weight` misses.
         """
-        missing = outlook.peers.keys() - answering(outlook)
+        links = {node_id: self.links.get(node_id, LinkHealth()) for node_id in outlook.peers}
+        answers = _answers(outlook, {node_id: one.pings for node_id, one in links.items()})
+        # Without networks and published ports, only some nodes have the overlay's devices.
+        routes = outlook.routes
+        is_used = routes.networks or any(one.ports for one in routes.services.values())
+        for peer in outlook.peers.values():
+            links[peer.id] = links[peer.id].after(answers[peer.id])
+            if peer.is_down or peer.is_away or not is_used:
+                links[peer.id] = links[peer.id].excused()
+        self.links, missing = links, outlook.peers.keys() - answers.keys()
         self._misses = Counter({node_id: self._misses[node_id] + weight for node_id in missing})
         return frozenset(node_id for node_id in missing if self._misses[node_id] >= MISSES)
 
 
 def answering(outlook: Outlook) -> set[NodeId]:
     """Ping each other node once, and return those that answer. Blocks; raises `OSError`."""
-    pool = outlook.me.wire.pool
+    return set(_answers(outlook, dict.fromkeys(outlook.peers, 1)))
+
+
+def _answers(outlook: Outlook, pings: Mapping[NodeId, int]) -> Counter[NodeId]:
+    """Send each node its number of pings, and count its answers."""
+    pool, wanted, found = outlook.me.wire.pool, Counter(pings), Counter[NodeId]()
     nodes = {node_address(pool, peer.number): peer.id for peer in outlook.peers.values()}
-    return {nodes[address] for address in nodes.keys() - _unanswered(nodes)}
-
-
-def _unanswered(addresses: Collection[str]) -> set[str]:
-    left = set(addresses)
     with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as icmp:
         icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, WIRE.encode())
+        icmp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         icmp.settimeout(WAIT_S)
-        for address in addresses:
+        for address, node_id in nodes.items():
             with suppress(OSError):  # then no answer comes
-                icmp.sendto(_REQUEST, (address, 0))
-        end_s = time.monotonic() + WAIT_S
-        with suppress(TimeoutError):
-            while left and time.monotonic() < end_s:
+                for _ in range(wanted[node_id]):
+                    icmp.sendto(_REQUEST, (address, 0))
+        end_s, left = time.monotonic() + WAIT_S, wanted.total()
+        with suppress(TimeoutError, BlockingIOError):
+            for _ in range(MOST_PACKETS if left else 0):
+                # Answers that have waited while this thread had no processor still count.
+                icmp.settimeout(max(0, end_s - time.monotonic()))
                 packet, (address, _) = icmp.recvfrom(128)
-                header = 4 * (packet[0] & 0xF)
-                if packet[header : header + 1] == b"\0":  # an echo reply
-                    left.discard(address)
-    return left
+                header, sender = 4 * (packet[0] & 0xF), nodes.get(address)
+                is_reply = packet[header : header + 1] == b"\0"
+                if is_reply and sender is not None and found[sender] < wanted[sender]:
+                    found[sender] += 1
+                    if not (left := left - 1):
+                        break
+    return found
 
 
 def about_silence(outlook: Outlook) -> Iterator[str]:

@@ -104,6 +104,7 @@ class HostNetwork:
             self._kernel.connect(outlook)
             if self._held is not None:  # the kernel need not wait for the netserver
                 self._publish(outlook)
+            self._kernel.reset_connections(outlook)
         elif self._survey.owns_host and (self._kernel.problems or WIRE in links.present()):
             self._kernel.clear()
         served = Served(

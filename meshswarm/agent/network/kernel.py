@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshswarm.agent.network import firewall, programs
+from meshswarm.agent.network import firewall, programs, resets
 from meshswarm.agent.network.containers import Containers
 from meshswarm.agent.network.links import Links
 from meshswarm.agent.network.nftables import Nftables
@@ -17,6 +17,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
 from meshswarm.model.network import Protocol
 from meshswarm.network import rules
+from meshswarm.network.dead_ends import dead_ends
 from meshswarm.network.devices import MARK, MARK_MASK
 from meshswarm.network.host_routes import sources_of
 from meshswarm.network.ingress import Ingress
@@ -41,6 +42,7 @@ class Kernel:
         self._udp_targets: set[tuple[int, str, int]] = set()
         self._is_checked = False
         self._engine_had_rules = False
+        self._reset_for: Outlook | None = None
 
     def doubt(self) -> None:
         """Let the next pass compare everything with the kernel. A firewall that reloads deletes our
@@ -71,6 +73,14 @@ class Kernel:
             with self._step("let published ports pass its firewall"):
                 self._check_engine(is_in_iptables=firewall.admit())
             self._is_checked = True
+
+    def reset_connections(self, outlook: Outlook) -> None:
+        """Reset the connections to the tasks that have ended or were lost since the last call."""
+        ends, self._reset_for = dead_ends(self._reset_for, outlook), outlook
+        with self._step("reset the connections to lost tasks"):
+            for address, port in sorted(ends.targets):
+                resets.reset(address, port)
+            self.containers.reset(ends.tasks)
 
     def clear(self) -> None:
         """Remove all that this node has put into the host's kernel."""

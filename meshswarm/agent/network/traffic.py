@@ -27,12 +27,14 @@ from meshswarm.agent.task_record import TaskRecord
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.ailment import Symptoms
 from meshswarm.model.network import Wire
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason
 from meshswarm.network.attachment import attached
 from meshswarm.network.devices import VXLAN_PORT
 from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.link_health import symptoms_of
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import NodeRoute, Routes
 from meshswarm.network.trial import HOLD_S, Tried
@@ -78,6 +80,7 @@ class Traffic:
         self._unseen: set[TaskId] = set()
         """Containers from before the agent's start, on which the engine has not reported yet."""
         self._silent: frozenset[NodeId] = frozenset()
+        self._echoes = Echoes()
         self.suspects_loss = asyncio.Event()
         """Set on a sign that a host is lost. Then one unanswered ping makes a node silent."""
         self._outlook: Outlook | None = None
@@ -115,6 +118,15 @@ class Traffic:
         if is_needed != self._host.is_needed:
             self._host.is_needed = is_needed
             self._is_due.set()
+
+    def symptoms(self) -> Symptoms:
+        """Return the nodes to which the overlay is cut, or loses packets."""
+        return symptoms_of(self._echoes.links if self._host.is_connected else {})
+
+    def hears(self, node_id: NodeId) -> bool:
+        """Return whether this node's host has answered one of the last pings."""
+        is_asked = self._host.is_connected and node_id in self._echoes.links
+        return is_asked and node_id not in self._silent
 
     async def try_overlay(self, _: Request) -> Reply:
         """Join the overlay for `HOLD_S` even if nothing needs it, and ping the other nodes."""
@@ -310,7 +322,7 @@ class Traffic:
             await passed.wait()
 
     async def _ping(self) -> None:
-        echoes, thread = Echoes(), Calls("network-ping", 1)
+        echoes, thread = self._echoes, Calls("network-ping", 1)
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_S):

@@ -6,7 +6,7 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 """
 
 import shlex
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Literal, Protocol, TypeAlias
 
@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.ailment import Ailment
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
@@ -132,6 +133,11 @@ class Board:
         """Returns the spec of a task; None if the task is not assigned to this node."""
         self.silence = ""
         """Why the runtime does not answer, in words; empty while it does."""
+        self.sees_tasks = False
+        """Whether the runtime can watch and stop running tasks even while it does not answer."""
+        self.ailment: Ailment | None = None
+        self.before_step: Callable[[TaskId], Awaitable[None]] | None = None
+        """Is awaited before the container `Held.step_id` starts; may raise `RuntimeFailure`."""
         self._held: dict[TaskId, Held] = {}
         self._pulled: dict[TaskId, str] = {}
         self._listeners: list[Callable[[TaskId], None]] = []

@@ -19,6 +19,12 @@ class VolumeSets(Protocol):
     def alone_ms(self, set_id: str) -> int | None:
         """Return how long ago the set's standbys last promised; None if they never did."""
 
+    def is_given_up(self, set_id: str) -> bool:
+        """Return whether the set is being taken from this node, so that no lease is renewed."""
+
+    def has_any(self) -> bool:
+        """Return whether this node owns a set, or is a standby."""
+
 
 def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:
     """Return why the task may not use its volumes yet; "" if it may."""
@@ -27,6 +33,11 @@ def why_held_back(sets: VolumeSets | None, record: TaskRecord) -> str:
     if sets is None:
         return "this node cannot keep volumes that have a standby"
     return sets.why_wait(record.assignment.volume_set)
+
+
+def is_given_up(sets: VolumeSets | None, record: TaskRecord) -> bool:
+    """Return whether the task must be cut off now, because its set is taken from this node."""
+    return bool(sets and record.assignment and sets.is_given_up(record.assignment.volume_set))
 
 
 def task_lease_age_ms(sets: VolumeSets | None, record: TaskRecord | None, alone_ms: int) -> int:

@@ -10,6 +10,7 @@ from typing import Any
 
 from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
 from meshswarm.api.metrics.metric import Each, Metric, Samples
+from meshswarm.control.explain.losses import lost_ms_of
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.features.alerts.decide.conditions import is_failed
@@ -56,9 +57,10 @@ def _copies(facts: Facts) -> Iterable[tuple[tuple[str, str], Standby, int | None
 
 
 def _lost_s(row: VolumeSet) -> float | None:
-    if (switch := row.last_switch) is None:
+    if row.last_switch is None:
         return None
-    return float("nan") if switch.lost_ms is None else switch.lost_ms / 1_000
+    lost_ms = lost_ms_of(row.last_switch)
+    return float("nan") if lost_ms is None else lost_ms / 1_000
 
 
 def _nodes_by_state(facts: Facts) -> Samples:

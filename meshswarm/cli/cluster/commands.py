@@ -72,7 +72,7 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     show(options, cluster_status.cluster_status(answers))
     if leader is not None and leader.brake:
         say(f"warning: {leader.brake}")
-    for text in of_git:
+    for text in (*cluster_status.fenced_sentences(answers), *of_git):
         say(f"warning: {text}")
     for here, there, index in cluster_status.differences(answers):
         say(f"warning: {here} found that the state of {there} differs, up to entry {index}")

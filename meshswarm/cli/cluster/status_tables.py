@@ -82,6 +82,18 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
     )
 
 
+def fenced_sentences(answers: Sequence[Answer]) -> list[str]:
+    """Return what each manager's node has stopped for lack of a majority, and what helps."""
+    missing = listed([one.name for one in answers if one.status is None], " or ")
+    way = f"`systemctl start meshswarm` on {missing}" if missing else "a link between the managers"
+    return [
+        f"{one.name} has stopped {listed(one.status.fenced, most=5)}, since another node might "
+        f"have taken over; {way} brings it back"
+        for one in answers
+        if one.status is not None and one.status.fenced and one.status.leader is None
+    ]
+
+
 def _lost_majority(said: Sequence[ManagerStatus]) -> tuple[str, str] | None:
     """Return what happened and what helps if too many managers lost data to form a majority."""
     lost = [status.name for status in said if not status.last_index or status.recovering]
@@ -228,7 +240,7 @@ def _manager_row(answer: Answer) -> Row:
         error = "" if answer.error is None else answer.error.message
         blank = dict.fromkeys(field.name for field in attrs.fields(ManagerStatus))
         maps = ("mesh", "differing", "voters", "unreached", "git_programs")
-        unknown: dict[str, object] = {"peers": [], **{name: {} for name in maps}}
+        unknown: dict[str, object] = {"peers": [], "fenced": [], **{name: {} for name in maps}}
         return {**blank, **unknown, "name": answer.name, "address": answer.address, "error": error}
     known = plain(status)
     assert isinstance(known, dict), "an attrs value is a map"

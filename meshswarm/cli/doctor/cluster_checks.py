@@ -1,14 +1,16 @@
 """Judge the facts about a cluster. Pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from statistics import median_low
+
+from attrs import evolve
 
 from meshswarm.answers import LOCKED, Answer
 from meshswarm.calls.attempts import denied
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.doctor.address_checks import means_itself
 from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
-from meshswarm.cli.doctor.data_checks import check_backups, check_outages
+from meshswarm.cli.doctor.data_checks import check_backups, check_outages, check_services
 from meshswarm.cli.doctor.engine_checks import is_too_old, too_old
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
@@ -16,8 +18,11 @@ from meshswarm.cli.doctor.host_facts import HostTools
 from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import copies_in_lines, findings
+from meshswarm.control.explain.sick_nodes import cure_for, sick_sentence
+from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, first_few, listed
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
@@ -49,7 +54,11 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
         return
     down = {one.service: one for one in outages(facts.view)}
     yield from check_outages(facts.view, down.values())
-    yield from check_quorum(facts.answers, facts.start)
+    yield from check_services(facts.view, down)
+    silent = {one.name for one in facts.nodes or () if one.state not in ANSWERING}
+    yield from check_quorum(facts.answers, facts.start, silent)
+    for text in cluster_status.fenced_sentences(facts.answers):
+        yield error("services", text, hint=facts.start.format(name="NODE"))
     yield from check_reach(facts.answers)
     yield from check_addresses(facts)
     yield from check_clocks(clocks_of(facts))
@@ -83,7 +92,8 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
     found = [one for one in findings(view, facts.now_ms) if one.is_trouble]
     for one in found:
         is_stopped = one.alert in (AlertKind.TAKEOVER_WAITS, AlertKind.VOLUME_BLOCKED)
-        yield (error if is_stopped else warning)("standby", one.text, hint=one.command)
+        finding = (error if is_stopped else warning)("standby", one.text, hint=one.command)
+        yield evolve(finding, is_first=one.is_loss)
     troubled = {one.volume for one in found if one.alert is not AlertKind.WRITES_LOST}
     for row in (row for row in sorted_sets(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))
@@ -91,7 +101,7 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
         yield (warning if min(row.volumes) in troubled else ok)("standby", what)
     for node in view.sorted_nodes():
         if low := node.description.low_volume_pool:
-            yield warning("disk", f"on {node.name}, {low}", hint="meshswarm volume aside ls")
+            yield warning("disk", f"on {node.name}, {low}", hint="meshswarm help sick-hosts")
 
 
 def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
@@ -105,10 +115,13 @@ def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
             )
 
 
-def check_quorum(answers: Sequence[Answer], start: str) -> Iterator[Finding]:
+def check_quorum(
+    answers: Sequence[Answer], start: str, silent: Set[str] = frozenset()
+) -> Iterator[Finding]:
     """Judge whether a manager leads, which managers are missing, and how many may be lost.
 
-    `start` is the command that starts a node, with `{name}` for its name.
+    `start` is the command that starts a node, with `{name}` for its name. No manager hears the
+    nodes in `silent`.
     """
     leader, votes = cluster_status.leader_of(answers), cluster_status.votes_of(answers)
     active = {peer.name for peer in leader.peers if peer.active} if leader is not None else set()
@@ -117,7 +130,7 @@ def check_quorum(answers: Sequence[Answer], start: str) -> Iterator[Finding]:
             continue
         why = answer.error.message.removeprefix(f"no connection to {answer.name}: ")
         what = f"manager {answer.name} does not answer at {answer.address}: {why}"
-        if answer.name in active:
+        if answer.name in active - silent:
             port = answer.address.rpartition(":")[2]
             what += "; the other managers reach it"
             yield warning("ports", what, answer.name, f"ufw allow {port}/tcp")
@@ -270,7 +283,10 @@ def check_nodes(nodes: Sequence[Node], start: str) -> Iterator[Finding]:
         if node.message == GONE:  # its key is unknown here, so it cannot return
             hint = f"meshswarm node rm {node.name}"
         yield warning("nodes", f"{node.name} is {node.state.value}{why}", node.name, hint)
-    if not troubled:
+    sick = [node for node in nodes if node.sickness and not node.restart_ms]
+    for node in sick:
+        yield error("nodes", sick_sentence(node), node.name, cure_for(node))
+    if not (troubled or sick):
         yield ok("nodes", f"{count(len(nodes), 'node')} can take tasks")
 
 
@@ -280,7 +296,9 @@ def check_engines(nodes: Sequence[Node], hosts: Mapping[str, HostReading]) -> It
     for node in up:
         answering = {runtime.value for runtime in node.description.runtimes}
         wanted = hosts[node.name].runtimes if node.name in hosts else ()
-        if RuntimeKind.DOCKER.value in set(wanted) - answering:
+        if node.suffers(AilmentKind.ENGINE):
+            well = False  # `check_nodes` names it
+        elif RuntimeKind.DOCKER.value in set(wanted) - answering:
             well = False
             what = f"the container engine of {node.name} does not answer"
             yield error("engine", what, node.name, "systemctl restart docker")

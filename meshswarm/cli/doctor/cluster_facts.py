@@ -56,7 +56,6 @@ class ClusterFacts:
     """The networks that span hosts."""
     services: tuple[Service, ...] = ()
     tasks: tuple[Task, ...] = ()
-    """All tasks, if some slot has data on a node, or a node is down."""
     view: View = Factory(View)
     """The tables from which outages, backups and volume sets are judged."""
     copies: Statuses = Factory(dict)

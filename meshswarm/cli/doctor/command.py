@@ -126,17 +126,16 @@ def _is_there(file: Path) -> bool:
 
 
 def in_words(findings: Sequence[Finding], width: int | None, *, show_all: bool) -> Iterator[str]:
-    """Yield the findings as people read them, errors first."""
-    for level in (Level.ERROR, Level.WARNING, *([Level.OK] if show_all else [])):
-        for finding in findings:
-            if finding.level is not level:
-                continue
-            begin = f"{level.value}: "
-            yield f"{begin}{finding.what}" if width is None else hanging(begin, finding.what, width)
-            if finding.where:
-                yield f"   at: {finding.where}"
-            if finding.hint:
-                yield f" hint: {finding.hint}"  # never wrapped, so that it can be copied
+    """Yield the findings as people read them: lost writes, then errors, then the rest."""
+    levels = (Level.ERROR, Level.WARNING, *([Level.OK] if show_all else []))
+    shown = (finding for level in levels for finding in findings if finding.level is level)
+    for finding in sorted(shown, key=lambda one: not one.is_first):
+        begin = f"{finding.level.value}: "
+        yield f"{begin}{finding.what}" if width is None else hanging(begin, finding.what, width)
+        if finding.where:
+            yield f"   at: {finding.where}"
+        if finding.hint:
+            yield f" hint: {finding.hint}"  # never wrapped, so that it can be copied
     troubled = {finding.check for finding in findings if finding.level is not Level.OK}
     well = dict.fromkeys(each.check for each in findings if each.check not in troubled)
     if well and not show_all:

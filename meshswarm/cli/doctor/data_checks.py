@@ -1,10 +1,11 @@
 """Judge whether services wait for a person, and whether their data has a backup. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from meshswarm.cli.doctor.finding import Finding, error, ok, warning
 from meshswarm.control.explain.outages import Outage
 from meshswarm.control.explain.ways_out import ways_out
+from meshswarm.control.explain.why import is_down
 from meshswarm.formats.wording import listed
 from meshswarm.model.alert import ON_HOLD
 from meshswarm.model.volume_backup import BackupSpec
@@ -23,6 +24,17 @@ def check_outages(view: View, found: Iterable[Outage]) -> Iterator[Finding]:
         commands = (way.command for way in ways if way.command and way.kind != "empty")
         hint = next(commands, f"meshswarm why {outage.service}")
         yield error("data" if outage.data else "services", f"{outage}{steps}", hint=hint)
+
+
+def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
+    """Yield an error for each other service that is down, or whose rollout is paused."""
+    for service in (one for one in view.sorted_services() if one.spec.name not in explained):
+        name, rollout = service.spec.name, view.rollouts.get(service.id)
+        if is_down(view, service):
+            yield error("services", f"{name} is down", hint=f"meshswarm why {name}")
+        elif rollout is not None and rollout.phase.is_paused:
+            what = f"the rollout of {name} is paused: {rollout.message}"
+            yield error("services", what, hint=f"meshswarm why {name}")
 
 
 def check_backups(view: View, now_ms: int) -> Iterator[Finding]:

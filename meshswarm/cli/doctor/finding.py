@@ -26,6 +26,8 @@ class Finding:
     """The node on which to look, or a file. Empty means this host."""
     hint: str = ""
     """The command that helps, to be run on that node."""
+    is_first: bool = False
+    """Whether people read it before all others, as with lost writes."""
 
 
 def ok(check: str, what: str, where: str = "") -> Finding:

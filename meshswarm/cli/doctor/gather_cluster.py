@@ -61,9 +61,8 @@ async def _read(client: "Client") -> View | None:
     """Return the tables that the checks need, or None if no leader answers."""
     try:
         async with asyncio.timeout(READ_S):
-            view = await client.read(*(one for one in TABLES if one is not Table.TASKS))
-            is_any_down = any(node.state is NodeState.DOWN for node in view.nodes.values())
-            return await client.read(*TABLES) if view.held_volumes or is_any_down else view
+            await client.read(Table.NODES)
+        return await client.read(*TABLES)  # many tasks take longer
     except (MeshswarmError, TimeoutError):
         return None
 

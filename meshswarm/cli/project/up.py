@@ -63,8 +63,8 @@ def up(
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
-    Stopped services start again. If you name services, only these and their dependencies change.
-    Ctrl-C ends the logs, and the services keep running. `deploy` has further options.
+    Stopped and ended services start again. If you name services, only these and their dependencies
+    change. Ctrl-C ends the logs, and the services keep running. `deploy` has further options.
 
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """
@@ -78,6 +78,7 @@ def up(
         project=project,
         only=only,
         keeps_orphans=not (remove_orphans or replace),
+        starts_ended=True,
         replace=replace,
         rebuild=rebuild,
         build_on=build_on,

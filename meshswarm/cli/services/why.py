@@ -9,6 +9,7 @@ import typer
 from meshswarm.actions.checks.network_warnings import service_warnings
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.waiting.crash_output import last_lines
+from meshswarm.cli.cluster.status_tables import fenced_sentences
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import folder_of, services_in, stack_of
 from meshswarm.cli.terminal.complete import complete_service_or_job
@@ -20,7 +21,7 @@ from meshswarm.control.explain.ways_out import without_ways
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.control.explain.why import why as explain
 from meshswarm.control.explain.why_job import why_job
-from meshswarm.errors import NotFound
+from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import age
 from meshswarm.ids import TaskId
 from meshswarm.model.service import Service
@@ -74,7 +75,11 @@ def why(
         folder_of()  # a usage error needs no cluster
 
     async def look(client: Client) -> list[tuple[dict[str, object], list[str]]]:
-        view = await client.read()
+        try:
+            view = await client.read()
+        except Unavailable as error:
+            error.details += tuple(fenced_sentences(await client.statuses()))
+            raise
         if stack := _git_stack(view, service):
             return [await _of_stack(client, view, stack, options.format)]
         names = services_in(view, None) if service is None else [_named(view, service)]

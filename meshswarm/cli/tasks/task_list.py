@@ -187,6 +187,8 @@ def _state(row: Row) -> str:
         return "node down"
     if row["desired"] in ("shutdown", "remove") and row["state"] in _UNDER_WAY:
         return "stopping"
+    if state == TaskState.RUNNING.label and row["reason"] == Reason.RUNTIME_UNAVAILABLE.value:
+        return "engine silent"
     if state != TaskState.RUNNING.label or health in ("none", "healthy"):
         return state
     return f"running, {health.replace('_', ' ')}"

@@ -200,14 +200,15 @@ def nodes(view: View, leader: NodeId | None, votes: Votes = Votes()) -> Listing:
 def _state(row: Row) -> str:
     if row["shutting_down"] and row["state"] != "down":
         return "shut down" if row["restarting"] else "shutting down"
-    return "restarting" if row["restarting"] else str(row["state"])
+    state = "sick" if row["sickness"] and row["state"] == "ready" else str(row["state"])
+    return "restarting" if row["restarting"] else state
 
 
 def _node_notes(row: Row) -> str:
     problems = row["network_problems"]
     assert isinstance(problems, list), f"a list, not {problems!r}"
     disk = f"low on disk space, gets no new images: {row['low_disk']}" if row["low_disk"] else ""
-    notes = (row["message"], disk, row["low_volume_pool"], *problems)
+    notes = (row["sickness"], row["message"], disk, row["low_volume_pool"], *problems)
     return "; ".join(str(one) for one in notes if one)
 
 
@@ -236,6 +237,7 @@ def node_row(
         "state": node.state.value,
         "restarting": is_restarting(node),
         "shutting_down": node.is_shutting_down,
+        "sickness": node.sickness,
         "availability": node.availability.value,
         "runtimes": [runtime.value for runtime in node.description.runtimes],
         "leader": node.id == leader,

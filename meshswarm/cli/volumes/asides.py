@@ -21,7 +21,7 @@ from meshswarm.cli.volume_backups.saving import progress
 from meshswarm.cli.volumes.standby import Yes
 from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, size
 from meshswarm.model.node import Node
 from meshswarm.model.standby_messages import Aside
 from meshswarm.store.view import Table, View
@@ -52,6 +52,8 @@ def ls(
             Column("NAME", "name", is_kept=True),
             Column("VOLUMES", "volumes", is_kept=True),
             Column("NODE", "node", is_kept=True),
+            Column("SIZE", lambda row: size(row["size_bytes"])),
+            Column("LAST WRITE", "last_write"),
             Column("SINCE", "since"),
         )
         return Listing(columns=columns, rows=[aside_row(*one) for one in await _all(client, view)])
@@ -71,6 +73,8 @@ def aside_row(node: Node, aside: Aside) -> Row:
         "volumes": list(aside.volumes),
         "node": node.name,
         "since": instant(aside.at_ms),
+        "size_bytes": aside.size_bytes,
+        "last_write": instant(aside.written_ms or 0),
     }
 
 

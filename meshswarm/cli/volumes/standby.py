@@ -40,16 +40,20 @@ def takeover(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    back: Annotated[
+        bool, typer.Option("--back", help="Undo a takeover after which the service cannot start.")
+    ] = False,
 ) -> None:
     """Let a standby take over although its copy is old.
 
-    A standby takes over from a lost node by itself, unless its copy may lack more writes than
-    `max_loss` allows. This command says how much is lost, and asks.
+    A standby takes over from a lost or sick node by itself, unless its copy may lack more writes
+    than `max_loss` allows. This command says how much is lost, and asks.
 
     Example: `meshswarm volume takeover shop_data`
     """
     options = options_of(ctx, output)
-    plan = ask(options, partial(takeovers.plan_takeover, volume=volume))
+    planning = takeovers.plan_return if back else takeovers.plan_takeover
+    plan = ask(options, partial(planning, volume=volume))
     confirm(plan.loss, "Take over?", yes=yes)
     action = partial(takeovers.take_over, plan=plan, wait_s=None if detach else timeout)
     act(options, action, "meshswarm volume ls")

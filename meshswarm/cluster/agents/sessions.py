@@ -124,6 +124,12 @@ class AgentSessions:
         """The nodes that have their session with this manager."""
         return frozenset(self._serving)
 
+    @property
+    def _falls_behind(self) -> bool:
+        """Whether the others go on without this manager's disk. Its assignments would be stale."""
+        core = self._driver.core
+        return self._driver.fitness.is_stuck and core.leader not in (None, core.id)
+
     def link_to(self, node_id: NodeId) -> Link | None:
         """Return the link to a node with a session here; None for other nodes. This manager's own
         agent needs no socket."""
@@ -204,7 +210,7 @@ class AgentSessions:
         if (asker := self._asked.pop(peer.id, None)) is not None:
             self._tell_soon(asker)
         link = self.link_to(peer.id)
-        if link is not None and not core.is_disconnected:
+        if link is not None and not core.is_disconnected and not self._falls_behind:
             vouched = self._vouching.vouched(peer.id, core.leader)
             link.notify(Lane.CONTROL, BEAT_ACK, [sequence, vouched])
 
@@ -241,6 +247,8 @@ class AgentSessions:
         registration, peer = hello.registration, request.peer
         if registration.node_id != peer.id:
             raise Denied(f"{peer.name} opens a session for node {registration.node_id}")
+        if self._falls_behind:
+            raise Unavailable(f"it cannot follow the log: {self._driver.fitness.unfit_because}")
         await self._refuse_twin(peer, registration.incarnation)
         await self._register(registration)
         incarnation = registration.incarnation

@@ -40,7 +40,12 @@ from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.members import RemoveMember
-from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, RecordNodeEvent
+from meshswarm.store.topics.nodes import (
+    AnnounceRestart,
+    AnnounceShutdown,
+    RecordNodeEvent,
+    ReportSymptoms,
+)
 from meshswarm.store.topics.volume_sets import SetReport
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from meshswarm.store.view import Key, Table, View
@@ -425,6 +430,7 @@ def _check_agent(peer: Peer, command: Command) -> None:
         | ReportTasks
         | AnnounceRestart
         | AnnounceShutdown
+        | ReportSymptoms
         | ClaimTransfer
         | ReportTransfer
         | SetReport,

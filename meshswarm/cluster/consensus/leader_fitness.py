@@ -18,6 +18,9 @@ DISK_STALL_MIN_S, LOOP_STALL_MIN_S = 0.5, 1.0
 time to time, often together with the other hosts, so another leader would not help."""
 
 
+STUCK_S = 5.0
+
+
 class Watched(Protocol):
     """The state of the disk that matters for a leader. `journal.disk.DiskWatch` provides it."""
 
@@ -60,6 +63,11 @@ class LeaderFitness:
         self._has_room = has_room
         self._warn, self._complain = warn, complain
         self._warned = False
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the disk is full, or has been at one write for longer than a busy disk is."""
+        return self._disk.is_full or self._disk.stalled_s > STUCK_S
 
     def look(self, lag_s: float) -> None:
         """Check the disk, and the event loop, whose last tick was `lag_s` late."""

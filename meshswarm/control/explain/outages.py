@@ -15,6 +15,7 @@ from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
+from meshswarm.model.alert import AlertKind
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task
 from meshswarm.store.lookups import backups
@@ -24,8 +25,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View
 
-_OWN = (Table.TASKS, Table.REVISIONS, Table.NODE_POOLS)
-TABLES = tuple(dict.fromkeys((*sets.TABLES, *backups.TABLES, *_OWN)))
+TABLES = tuple(dict.fromkeys((*sets.TABLES, *backups.TABLES, Table.NODE_POOLS)))
 """The tables from which outages and their ways out are derived."""
 
 
@@ -123,7 +123,7 @@ def _is_taken_over(view: View, data: tuple[str, ...], node_id: NodeId) -> bool:
     """Return whether a standby takes the data over without anybody's word."""
     row = set_among(view, data, (node_id,))
     if row is not None and row.takeover is not None:
-        return sets.under_way(view, row, row.takeover).alert is None
+        return sets.under_way(view, row, row.takeover).alert is not AlertKind.TAKEOVER_WAITS
     return row is not None and not prospect_of(view, row).command
 
 

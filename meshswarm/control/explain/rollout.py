@@ -17,10 +17,12 @@ from meshswarm.control.scheduling.loads import fixed_ports, needed_ports
 from meshswarm.control.scheduling.schedule import why_nowhere
 from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot
+from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.job import RunPhase
 from meshswarm.model.rollout import FailureAction, Rollout, RolloutPhase
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 MAX_NAMED = 3
@@ -171,6 +173,11 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
         return f"it {held.message}"
     if standing.outdated:
         return "the next slot has its turn now"
+    nodes = {task.node_id for task in state.view.tasks_of(service.id) if task.is_live}
+    if lost := sorted(
+        name_of(state.view, one) for one in nodes if one and is_lost(state.view, one)
+    ):
+        return f"it watches the slots that it can see; no news comes from {', '.join(lost)}"
     monitor_s = policy_of(state.view, service).monitor_s
     return f"every slot is healthy, and is watched until it has run for {span(monitor_s * 1_000)}"
 

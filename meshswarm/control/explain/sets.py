@@ -7,14 +7,29 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from meshswarm.control.explain.losses import (
+    LOSS_ALERT_MS,
+    LOSS_TOLD_MS,
+    lack_of,
+    loss_sentence,
+    recent_losses,
+    switched,
+    way_back,
+)
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.standbys import PATIENCE_MS
-from meshswarm.control.standby.takeovers import best_offer, is_bearable, patience_ms
+from meshswarm.control.standby.takeovers import (
+    best_offer,
+    is_bearable,
+    patience_ms,
+    takers_of,
+)
 from meshswarm.control.standby.wanted import Wanted, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed, seconds, size, span
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
-from meshswarm.model.node import Availability
+from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import Service
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.model.volume_set import (
@@ -28,22 +43,22 @@ from meshswarm.model.volume_set import (
 )
 from meshswarm.store.handlers.standby.volume_sets import MAX_SETS, MAX_VOLUMES
 from meshswarm.store.lookups.set_prospects import prospect_of
-from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_sets import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import Table, View
 
 TABLES = (
     *(Table.NODES, Table.SERVICES, Table.JOBS, Table.RUNS, Table.NETWORKS),
-    *(Table.HELD_VOLUMES, Table.VOLUME_SETS),
+    *(Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS),
 )
 
 CATCH_UP_MS = 60_000
 """How long a copy may be behind without an alert. A restart of its owner's node takes less."""
 
-LOSS_ALERT_MS = 3_600_000
-LOSS_TOLD_MS = 86_400_000
-"""How long lost writes are an alert, and how long they and failed moves are a finding."""
+LEAST_LOSS_S = LEASE_S + 5
+"""The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
+
 
 HELP = "meshswarm help standby"
 
@@ -67,6 +82,8 @@ class SetFinding:
     since_ms: int = 0
     is_trouble: bool = True
     """False if the cluster is doing its usual work."""
+    is_loss: bool = False
+    """Whether it is about lost writes. Every report begins with such a finding."""
 
     def __str__(self) -> str:
         return f"{self.text}: {self.command}" if self.command else self.text
@@ -84,31 +101,83 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Se
 
 def tell_sets(view: View, service: Service, now_ms: int) -> list[str]:
     """Return the findings about a service's sets as sentences."""
+    return [str(one) for one in findings_of(view, service, now_ms)]
+
+
+def findings_of(view: View, service: Service, now_ms: int) -> list[SetFinding]:
+    """Return the findings about a service's sets."""
     if not view.volume_sets and service.spec.standby is None:
         return []
-    return [str(one) for one in findings(view, now_ms, owner_of(view, service))]
+    return list(findings(view, now_ms, owner_of(view, service)))
 
 
 def _of_set(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
-    volume, owner, switch = min(row.volumes), name_of(view, row.owner), row.last_switch
+    volume, owner = min(row.volumes), name_of(view, row.owner)
+    if losses := recent_losses(row, now_ms):
+        yield _of_loss(view, row, losses[-1], now_ms)
+    if back := way_back(view, row):
+        yield SetFinding(volume, back.text, back.command)
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
+    elif not is_lost(view, row.owner):
+        yield from _of_sick_owner(view, row)
     if row.obstacle:
         text = f"{owner} cannot set up or copy {row.title}: {row.obstacle}"
         yield SetFinding(volume, text, alert=AlertKind.VOLUME_BLOCKED)
     if row.failure and now_ms < row.failed_ms + LOSS_TOLD_MS:
         yield SetFinding(volume, _failure(view, row))
-    if switch and switch.lost_ms != 0 and now_ms < switch.at_ms + LOSS_TOLD_MS:
-        is_away = is_lost(view, switch.source)
-        keeps = "keeps them aside " + ("when it returns" if is_away else "unless you remove them")
-        text = _switched_in_doubt(view, row, switch)
-        if switch.source in view.nodes:
-            text += f"; {name_of(view, switch.source)} {keeps}"
-        is_new = now_ms < switch.at_ms + LOSS_ALERT_MS
-        alert = AlertKind.WRITES_LOST if is_new else None
-        yield SetFinding(volume, text, "meshswarm volume aside ls", alert, switch.at_ms, is_new)
     if not is_lost(view, row.owner):
         yield from _of_copies(view, row, now_ms)
+        yield from (SetFinding(volume, text, HELP) for text in weaknesses(view, row))
+
+
+def _of_loss(view: View, row: VolumeSet, last: Switch, now_ms: int) -> SetFinding:
+    text, source = loss_sentence(view, row, now_ms), name_of(view, last.source)
+    if last.is_measured or (can_start_sets(view, last.source) and not last.epoch):
+        text += f"; {source} keeps the lost writes aside unless you remove them"
+    elif last.source in view.nodes:
+        text += f"; once {source} works again, it corrects that figure and keeps the writes aside"
+    is_new = now_ms < last.at_ms + LOSS_ALERT_MS
+    alert, command = AlertKind.WRITES_LOST if is_new else None, "meshswarm volume aside ls"
+    return SetFinding(min(row.volumes), text, command, alert, last.at_ms, is_new, is_loss=True)
+
+
+def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
+    """Yield why the set has not left a sick owner."""
+    owner, volume = view.nodes[row.owner], min(row.volumes)
+    if not owner.is_sick_for_sets or owner.suffers(AilmentKind.STOPPING):
+        return
+    said = f"{row.title} is still on {owner.name}, although {owner.sickness}"
+    if takers := _takers(view, row):
+        text = f"{said}; to start from the copy on {takers}, which may lose writes"
+        yield SetFinding(volume, text, f"meshswarm volume takeover {volume}")
+    else:
+        yield SetFinding(volume, f"{said}: no node that could run it has a whole copy")
+
+
+def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
+    """Yield the ways in which the loss of one host would stop the set's tasks for long."""
+    if row.policy.max_loss_s < LEAST_LOSS_S:
+        yield (
+            f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
+            f"have served for {seconds(LEASE_S)}, so `max_loss` needs {seconds(LEAST_LOSS_S)}"
+        )
+    managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
+    if len(managers) < 3 and all(one.id != row.owner for one in managers):
+        for node in (one for one in managers if row.standby(one.id)):
+            yield (
+                f"the tasks with {row.title} stop while {node.name} is down, since it has both "
+                "their copy and the majority; use three managers"
+            )
+
+
+def is_deputised(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner's node stays stopped, while its standbys still hear its deputy."""
+    owner, takers = view.nodes.get(row.owner), takers_of(view, row)
+    if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
+        return False
+    is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
+    return is_open and not row.is_seized and all(one.offer is None for one in takers)
 
 
 def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
@@ -119,11 +188,21 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
         step = f"{target} has the last writes" if takeover.is_stopped else "its tasks have stopped"
         does = "returns to a snapshot" if target == owner else f"moves from {owner} to {target}"
         return SetFinding(volume, f"{row.title} {does} once {step}", is_trouble=False)
+    if row.is_seized:
+        text = f"{owner} cuts off the tasks with {row.title}, since {takeover.cause}"
+        return SetFinding(volume, f"{text}; {_takers(view, row)} takes over in {seconds(LEASE_S)}")
+    if is_deputised(view, row):
+        text = (
+            f"the node on {owner} is stopped, so nothing of {row.title} is copied while its tasks "
+            "run on; start that node, or give up the writes since its stop"
+        )
+        command = f"meshswarm volume takeover {volume}"
+        return SetFinding(volume, text, command, AlertKind.STANDBY_BEHIND, takeover.began_ms)
     said, best = f"{row.title} is on {owner}, which is down", best_offer(view, row)
     waits = AlertKind.TAKEOVER_WAITS
     if best and not takeover.is_accepted and not is_bearable(row, best[1]):
         text = (
-            f"{said}; the copy on {name_of(view, best[0])} may lack {_writes(best[1].lacks_ms)}, "
+            f"{said}; the copy on {name_of(view, best[0])} may lack {lack_of(row, best[1])}, "
             f"and `max_loss` is {seconds(row.policy.max_loss_s)}; bring {owner} back, or accept "
             "the loss"
         )
@@ -142,6 +221,8 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
 
 def if_silent(view: View, row: VolumeSet) -> str:
     """Return the future of a task whose set is on a silent node."""
+    if is_deputised(view, row):
+        return "it runs on without its node"
     if is_lost(view, row.owner):
         return str(prospect_of(view, row))
     if takers := _takers(view, row):
@@ -150,27 +231,7 @@ def if_silent(view: View, row: VolumeSet) -> str:
 
 
 def _takers(view: View, row: VolumeSet) -> str:
-    whole = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
-    return listed(sorted(name_of(view, one) for one in whole if not is_lost(view, one)), " or ")
-
-
-def switched(view: View, row: VolumeSet, switch: Switch) -> str:
-    """Return the result of a takeover, with the writes that it has lost."""
-    if switch.kind is TakeoverKind.RESTORE:
-        return f"{row.title} has returned to a snapshot"
-    source, target = name_of(view, switch.source), name_of(view, switch.target)
-    loss = "without loss" if switch.lost_ms == 0 else f"with a loss of {_writes(switch.lost_ms)}"
-    return f"{target} has taken {row.title} over from {source}, {loss}"
-
-
-def _switched_in_doubt(view: View, row: VolumeSet, switch: Switch) -> str:
-    """Return the same for a real takeover, where nobody knows whether the silent host had died."""
-    more = f", and {seconds(LEASE_S)} more if the old task ran on unheard" if switch.lost_ms else ""
-    return switched(view, row, switch) + more
-
-
-def _writes(ms: int | None) -> str:
-    return "an unknown amount of writes" if ms is None else f"up to about {span(ms)} of writes"
+    return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
 
 
 def _failure(view: View, row: VolumeSet) -> str:
@@ -185,6 +246,8 @@ def _of_copies(view: View, row: VolumeSet, now_ms: int) -> Iterator[SetFinding]:
         present += not is_down or now_ms < node.since_ms + PATIENCE_MS
         if is_down:
             yield SetFinding(volume, f"the standby of {row.title} on {node.name} is down")
+        elif node.sickness:
+            yield SetFinding(volume, f"the standby of {row.title} on {node.name} is sick")
         elif one.obstacle or one.state is CopyState.BEHIND:
             alert = AlertKind.STANDBY_BEHIND if now_ms >= one.since_ms + CATCH_UP_MS else None
             yield SetFinding(volume, text, alert=alert, since_ms=one.since_ms)
@@ -217,6 +280,8 @@ def copies_in_lines(view: View, row: VolumeSet, statuses: Statuses) -> list[str]
 
 def _line(view: View, one: Standby, status: CopyStatus | None) -> str:
     more = "lag unknown"
+    if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
+        return f"{name_of(view, one.node_id)} sick: {sickness}"
     if status is None:
         more = "node is down" if is_lost(view, one.node_id) else "no answer"
     elif one.state is CopyState.COPYING:
@@ -253,8 +318,7 @@ def set_changes(before: View, view: View, row: VolumeSet) -> Iterator[tuple[int,
     known = before.volume_sets.get(row.id) or VolumeSet(id=row.id, names=(), owner=row.owner)
     if known is row or row.is_ended:
         return
-    if (switch := row.last_switch) and switch != known.last_switch:
-        yield switch.at_ms, _NOUNS[switch.kind][1], _switched_in_doubt(view, row, switch)
+    yield from _switch_changes(view, known, row)
     if row.failure and row.failed_ms != known.failed_ms:
         yield row.failed_ms, "move failed", _failure(view, row)
     elif known.takeover and not row.takeover and row.epoch == known.epoch:
@@ -278,3 +342,12 @@ def _copy_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tupl
             word = "begun" if one.state is CopyState.COPYING else one.state.value
             at_ms = view.clock_ms if was and was.state is one.state else one.since_ms
             yield at_ms, f"copy {'stuck' if one.obstacle else word}", _copy(view, row, one)
+
+
+def _switch_changes(view: View, known: VolumeSet, row: VolumeSet) -> Iterator[tuple[int, str, str]]:
+    earlier = {one.at_ms: one for one in known.history}
+    for switch in row.history:
+        if (was := earlier.get(switch.at_ms)) is None or was.epoch != switch.epoch:
+            yield switch.at_ms, _NOUNS[switch.kind][1], switched(view, row, switch)
+        elif was.lost_ms != switch.lost_ms:
+            yield view.clock_ms, "loss corrected", switched(view, row, switch)

@@ -6,11 +6,12 @@ from typing import Literal
 
 from attrs import frozen
 
+from meshswarm.control.explain.losses import lack_of
 from meshswarm.control.explain.outages import Outage
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.volumes.homes import forget_command
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.formats.wording import listed, span
+from meshswarm.formats.wording import listed
 from meshswarm.model.backup import Backup
 from meshswarm.model.job import RunPhase
 from meshswarm.model.volume_set import CopyState
@@ -53,11 +54,10 @@ def ways_out(view: View, outage: Outage) -> list[Way]:
     row = set_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     if row is not None:
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
-            volume, lacks_ms = min(row.volumes), best[1].lacks_ms
-            amount = "an unknown amount" if lacks_ms is None else f"up to about {span(lacks_ms)}"
+            volume, harm = min(row.volumes), f"it loses {lack_of(row, best[1])}"
             step = f"take the standby on {name_of(view, best[0])}"
             command = f"meshswarm volume takeover {volume}"
-            return [*ways, Way("standby", step, f"it loses {amount} of writes", command, volume)]
+            return [*ways, Way("standby", step, harm, command, volume)]
         for one in row.standbys:
             if one.state is not CopyState.COPYING and one.node_id in view.nodes:
                 step = f"bring the standby on {name_of(view, one.node_id)} back"

@@ -9,7 +9,8 @@ from attrs import frozen
 
 from meshswarm.control.explain.outages import outage_of
 from meshswarm.control.explain.rollout import tell_rollout, tell_run
-from meshswarm.control.explain.sets import if_silent, tell_sets
+from meshswarm.control.explain.sets import findings_of, if_silent, is_deputised, tell_sets
+from meshswarm.control.explain.sick_nodes import tell_sick_nodes
 from meshswarm.control.explain.warnings import warnings_of
 from meshswarm.control.explain.ways_out import tell_outage
 from meshswarm.control.jobs.runs import is_complete
@@ -109,11 +110,13 @@ def why(view: View, service: Service, now_ms: int) -> WhyReport:
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
     summary = summary_of(view, service, slots, broken, len(listed) - len(broken), now_ms)
+    outage = tell_outage(view, outage_of(view, service) if broken else None)
+    losses = [str(one) for one in findings_of(view, service, now_ms) if one.is_loss]
     return WhyReport(
         service=service.spec.name,
         desired=len(slots),
         healthy=len(slots) - len(broken),
-        summary=(*tell_outage(view, outage_of(view, service) if broken else None), *summary),
+        summary=(*outage, *losses, *(line for line in summary if line not in losses)),
         slots=tuple(_report(view, service, slot, now_ms) for slot in listed),
     )
 
@@ -147,6 +150,31 @@ def is_known_well(view: View, task: Task) -> bool:
     return task.is_healthy and is_known and silent_node(view, task) is None
 
 
+def is_unwatched(view: View, slot: Slot) -> bool:
+    """Return whether the slot's task probably runs on, although its node or engine is away."""
+    task = slot.live
+    node = view.nodes.get(task.node_id) if task and task.node_id else None
+    if task is None or node is None or not task.is_healthy:
+        return False
+    if node.state is NodeState.DOWN:
+        return (row := set_of(view, task)) is not None and is_deputised(view, row)
+    is_away = node.restart_ms > 0 or task.status.reason is Reason.RUNTIME_UNAVAILABLE
+    return is_away and not node.is_shutting_down
+
+
+def is_down(view: View, service: Service) -> bool:
+    """Return whether a service that is meant to run has no task that serves or has completed."""
+    if service.spec.mode.is_job:
+        return False
+    slots = slots_wanted(view, service)
+    return bool(slots) and not any(
+        needs_nothing(view, service, slot)
+        or is_unwatched(view, slot)
+        or any(is_known_well(view, one) for one in slot.surplus)
+        for slot in slots
+    )
+
+
 def silent_node(view: View, task: Task) -> Node | None:
     """Return the task's node if it is silent; else None."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
@@ -168,10 +196,13 @@ def summary_of(
         lines = [f"{over} of {len(slots)} tasks of {name} completed"] if over else []
         if over < len(slots):
             again = f"; {fresh} of them started again after a failure just now" if fresh else ""
-            lines.append(
-                f"{well - over} of {len(slots)} tasks of {name} run and are healthy{again}"
-            )
+            unwatched = sum(is_unwatched(view, slot) for slot in broken)
+            said = f"{well - over} of {len(slots)} tasks of {name} run and are healthy{again}"
+            doubt = f"{unwatched} of {len(slots)} tasks of {name} ran when last seen"
+            lines += [said] if well > over or not unwatched else []
+            lines += [f"{doubt}, and cannot be watched now"] if unwatched else []
         lines += tell_rollout(view, service, slots, now_ms)
+    lines += tell_sick_nodes(view, service)
     lines += tell_leaving(view, service, now_ms)
     lines += tell_transfers(view, service, [slot.number for slot in slots])
     lines += tell_sets(view, service, now_ms)
@@ -254,7 +285,7 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
             f", because {kept}" if kept else ", unless another node takes it first"
         )
     if node.restart_ms and node.state is NodeState.SUSPECT:
-        return f"its node is restarting, {node.message}"
+        return f"its node is restarting, {'and it runs on meanwhile' if row else node.message}"
     spec = running_spec(view, task)
     if waits := waits_there(view, task):
         return f"{said}; it goes on there when the node returns, because {waits}"

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 
 from attrs import frozen
 
+from meshswarm.control.nodes.ailments import has_sound_place
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
 from meshswarm.control.scheduling.filters import (
@@ -65,17 +66,17 @@ def _is_drained(view: View, task: Task) -> bool:
 
 
 def is_evacuated(view: View, task: Task) -> bool:
-    """Return whether the task's host shuts down, and nothing keeps the task there."""
+    """Return whether the task's host shuts down or is sick, and nothing keeps the task there."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    if node is None or not node.is_shutting_down or not task.slot:
+    if node is None or not (node.is_shutting_down or node.is_sick) or not task.slot:
         return False
     service, slot = view.services.get(task.service_id), Slot(number=task.slot, tasks=(task,))
     return service is not None and not service.spec.mode.is_job and not obstacle(view, slot)
 
 
 def is_misplaced(view: View, task: Task) -> bool:
-    """Return whether the task's host shuts down, or no longer meets its constraints, affinities or
-    ties."""
+    """Return whether the task's host shuts down, is sick, or no longer meets its constraints,
+    affinities or ties."""
     if is_evacuated(view, task):
         return True
     return not meets_constraints(view, task) or is_left_behind(view, task) or is_apart(view, task)
@@ -162,7 +163,7 @@ class _MoveLimits:
 
         A slot that has two live tasks does not get a third one.
         """
-        # A host that shuts down cannot wait for turns, and starting first takes no task away.
+        # Such a host cannot wait for turns, and starting first takes no task away.
         hurries = not self._stops_first and is_evacuated(self._state.view, task)
         if (self._left < 1 and not hurries) or slot.surplus or obstacle(self._state.view, slot):
             return None
@@ -173,7 +174,7 @@ class _MoveLimits:
         if start_first and self._left_beside < 1 and not hurries:
             return None  # checked first: the search for a node depends on what this pass has placed
         if is_misfit or _is_drained(self._state.view, task):
-            if self._nowhere(task.revision):
+            if self._nowhere(task.revision) or _has_no_better_node(self._state, task):
                 return None
         elif not is_better_elsewhere(self._state, self._service, task):
             self._state.do(MoveTasks(task_ids=(task.id,), leaves=False))
@@ -194,6 +195,12 @@ class _MoveLimits:
             spec = view.revisions[service_id][revision].task
             self._obstacles[revision] = why_nowhere(self._state, spec, self._name)
         return self._obstacles[revision]
+
+
+def _has_no_better_node(state: PassState, task: Task) -> bool:
+    """Return whether the task could leave its sick node only for another sick one."""
+    node, spec = state.view.nodes[task.node_id or NodeId("")], state.view.spec_of(task).task
+    return node.is_sick and not has_sound_place(state, spec, task.service_name)
 
 
 def obstacle(view: View, slot: Slot) -> str:
@@ -305,6 +312,8 @@ def why_here(view: View, task: Task, now_ms: int) -> str:
     home = home_of_task(state, task)
     tied = home if home and home.company else None
     against = why_nowhere(state, view.spec_of(task).task, task.service_name, home=tied)
+    if not against and _has_no_better_node(state, task):
+        against = "no node that is well takes it"
     return (against or "other tasks of its service go first") + until
 
 
@@ -344,7 +353,8 @@ def _tell_alone(view: View, service: Service) -> list[str]:
 def _because(view: View, task: Task) -> str:
     """Return why the task leaves its node, as a clause."""
     if is_evacuated(view, task):
-        return ", which shuts down"
+        is_sick = view.nodes[task.node_id or NodeId("")].is_sick
+        return ", which is sick" if is_sick else ", which shuts down"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_left_behind(view, task):
         return f", which no longer runs {missing(view, task)}"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_apart(view, task):

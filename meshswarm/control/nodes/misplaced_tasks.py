@@ -1,5 +1,5 @@
 """Move tasks off nodes that no longer suit them: after a change of labels, when the host shuts
-down, or after a service that must run beside them has moved.
+down or is sick, or after a service that must run beside them has moved.
 
 They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
 """
@@ -26,16 +26,21 @@ def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
     nodes = (
         view.nodes if changed is None else (key for table, key in changed if table is Table.NODES)
     )
-    ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
-    rows = (view.tasks[task_id] for task_id in ids)
-    if found := _misfits(view, rows):
-        state.do(MoveTasks(task_ids=tuple(sorted(found))))
+    mark_misfits_on(state, nodes)
     _follow_company(state, changed)
     _join_groups(state, changed)
 
 
+def mark_misfits_on(state: PassState, nodes: Iterable[str]) -> None:
+    """Mark the tasks on these nodes that the node itself does not suit."""
+    view = state.view
+    ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
+    if found := _misfits(view, (view.tasks[task_id] for task_id in ids)):
+        state.do(MoveTasks(task_ids=tuple(sorted(found))))
+
+
 def _misfits(view: View, tasks: Iterable[Task]) -> list[TaskId]:
-    """Return the tasks that may leave and whose node shuts down or fails their constraints."""
+    """Return the tasks that may leave and whose node is evacuated or fails their constraints."""
     fits: dict[tuple[ServiceId, int, NodeId | None], bool] = {}
     found: list[TaskId] = []
     for task in tasks:

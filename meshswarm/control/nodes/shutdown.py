@@ -10,7 +10,7 @@ from meshswarm.control.standby.takeovers import target_of
 from meshswarm.ids import NodeId
 from meshswarm.model.task import Task
 from meshswarm.model.volume_set import VolumeSet
-from meshswarm.store.lookups.volume_sets import sorted_sets
+from meshswarm.store.lookups.volume_sets import is_switching, sorted_sets
 from meshswarm.store.view import View
 
 
@@ -26,12 +26,14 @@ def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
         f"{task.service_name}.{task.slot}"
         for task in running
         if not task.is_live or (is_evacuated(view, task) and _has_a_way_out(state, task))
-    ) + [row.title for row in sorted_sets(view) if row.owner == node_id and _can_leave(view, row)]
+    ) + [row.title for row in sorted_sets(view) if _moves(view, row, node_id)]
 
 
-def _can_leave(view: View, row: VolumeSet) -> bool:
-    """Return whether a standby is taking the set over, or is about to."""
-    return row.takeover is not None or target_of(view, row) is not None
+def _moves(view: View, row: VolumeSet, node_id: NodeId) -> bool:
+    """Return whether the set is leaving the node or is about to, or is on its way to the node."""
+    if row.takeover is not None:
+        return node_id in (row.owner, row.takeover.target)
+    return row.owner == node_id and (is_switching(row) or target_of(view, row) is not None)
 
 
 def _has_a_way_out(state: PassState, task: Task) -> bool:

@@ -130,7 +130,7 @@ def _down_or_held(
     """
     node = silence.node
     if storm is None:
-        message = f"nothing was heard from it for {silence.borne_ms / 1_000:g} s"
+        message = f"nothing was heard from it for at least {silence.borne_ms / 1_000:g} s"
         if node.restart_ms:
             message += (
                 f", since it announced a {'shutdown' if node.is_shutting_down else 'restart'}"

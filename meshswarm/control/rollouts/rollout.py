@@ -187,7 +187,7 @@ def _has_failed(state: PassState, task: Task, policy: UpdatePolicy) -> bool:
     status = task.status
     if task.desired > DesiredState.RUNNING or status.state is TaskState.LOST:
         return False
-    if status.reason in STOPPED_OUTSIDE:
+    if status.reason in STOPPED_OUTSIDE | {Reason.FENCED, Reason.RUNTIME_UNAVAILABLE}:
         return False
     if status.state is TaskState.COMPLETE:
         condition = state.view.spec_of(task).task.restart.condition

@@ -92,9 +92,12 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
     with state.as_stopping(replaced):
         for group in _groups(state, service, tasks, drafts, replaced):
             failures = failures_of(group.revision)
-            members = _place_group(state, group, failures)
-            if members and group.home is not None and not group.home.is_firm:
+            members = _place_group(state, group, failures) if group.home else group.members
+            if members and (group.home is None or not group.home.is_firm):
                 group = evolve(group, members=members, home=None)
+                if state.sick_nodes:
+                    sound = evolve(group, locked=group.locked | state.sick_nodes)
+                    group = evolve(group, members=_place_group(state, sound, failures))
                 members = _place_group(state, group, failures)
             left.append((group, members))
     for group, members in left:

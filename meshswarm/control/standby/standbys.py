@@ -13,15 +13,21 @@ from meshswarm.control.standby.shapes import holders_of
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.volume_set import CopyState, VolumeSet
+from meshswarm.model.volume_set import CopyState, Standby, VolumeSet
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
 from meshswarm.store.topics.volume_sets import SetStandbys
 
 ZONE_LABEL = "zone"
 
+ANSWERING = (NodeState.READY, NodeState.UNSTABLE)
+
 PATIENCE_MS = 300_000
 """How long a standby with a whole copy may be down before another node gets a copy. A reboot
 should not cost a copy of everything."""
+
+SHORT_PATIENCE_MS = 45_000
+"""The same for a standby whose host has shut down, or whose copy is stuck. A usual reboot is
+shorter."""
 
 
 def choose_standbys(state: PassState) -> None:
@@ -33,7 +39,7 @@ def choose_standbys(state: PassState) -> None:
         chosen = {one.node_id for one in row.standbys if one.node_id in nodes}
         if row.takeover is not None:
             continue
-        if not row.is_ended and row.owner in nodes and nodes[row.owner].state is NodeState.READY:
+        if not row.is_ended and row.owner in nodes and nodes[row.owner].state in ANSWERING:
             chosen = _chosen(state, row, copies)
         before = {one.node_id for one in row.standbys}
         if chosen != before or not all(one in nodes for one in row.dropped):
@@ -54,7 +60,7 @@ def can_run(members: list[ServiceSpec]) -> Callable[[Node], bool]:
 def is_open(node: Node) -> bool:
     """Return whether the node takes new work."""
     is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
-    return node.state is NodeState.READY and is_active
+    return node.state is NodeState.READY and is_active and not node.is_sick_for_sets
 
 
 def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[NodeId]:
@@ -90,12 +96,22 @@ def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:
         return is_open(node) and not is_full
     if node.availability is Availability.DRAIN or (is_full and standby.obstacle):
         return False
-    if node.state is not NodeState.DOWN:
-        return True
-    if standby.state is CopyState.COPYING or state.now_ms >= node.since_ms + PATIENCE_MS:
-        return False
-    state.wake(node.since_ms + PATIENCE_MS)
-    return True
+    until_ms = _counts_until_ms(row, standby, node)
+    if until_ms is not None and state.now_ms < until_ms:
+        state.wake(until_ms)
+    return until_ms is None or state.now_ms < until_ms
+
+
+def _counts_until_ms(row: VolumeSet, standby: Standby, node: Node) -> int | None:
+    """Return when another node gets a copy in place of this standby; None if it stays."""
+    is_down, is_off = node.state is NodeState.DOWN, node.is_shutting_down and node.restart_ms > 0
+    if node.is_sick_for_sets or (is_down and is_off):
+        return 0
+    if is_down or is_off:
+        patience_ms = SHORT_PATIENCE_MS if is_off else PATIENCE_MS
+        return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
+    is_stuck = standby.state is CopyState.BEHIND and standby.obstacle and not row.obstacle
+    return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
 
 
 def _rank(

@@ -2,30 +2,36 @@
 
 *Invariant:* a lost owner is replaced only when both sources of its lease have run dry. The leader
 has not heard it for longer than the lease, and the new owner has stopped promising for as long, or
-it would not have made its offer.
+it would not have made its offer. An owner that is heard but sick is replaced only after it has
+reported that it has let its leases run out.
 """
 
 from collections.abc import Mapping
 
+from attrs import evolve
+
 from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
+from meshswarm.control.standby.leaving import cause_to_leave, close_way_back, is_unsuited
 from meshswarm.control.standby.shapes import stop_tasks
-from meshswarm.control.standby.standbys import can_run, is_open
+from meshswarm.control.standby.standbys import ANSWERING, can_run, is_open
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
-from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node import SICK
 from meshswarm.model.volume_set import (
     LEASE_S,
     CopyState,
     Offer,
+    Standby,
     Takeover,
     TakeoverKind,
     VolumeSet,
     order_of,
 )
-from meshswarm.store.lookups.volume_sets import members_of
+from meshswarm.store.lookups.volume_sets import can_start_sets, members_of
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     name_of,
@@ -38,10 +44,15 @@ from meshswarm.store.topics.volume_sets import (
     NoteStopped,
     SwitchOwner,
 )
+from meshswarm.store.versions import WITH_AILMENTS, is_earlier, managers_know
 from meshswarm.store.view import View
 
 STALL_MS = 120_000
 """How long a planned takeover may keep tasks stopped, beyond their grace period."""
+
+SICK_MS, LOSSY_MS = 15_000, 60_000
+"""How long a sick owner, and one on a lossy link, may take for its last snapshot, beyond the grace
+period. Then it is fenced."""
 
 PAUSE_MS = 300_000
 """The time after a failed takeover before the leader stops the tasks for another one."""
@@ -52,16 +63,17 @@ OFFERS_MS = 20_000
 KERNEL_SLACK_MS = 500
 """How much later than its lease the kernel may cut off a task."""
 
-_UP = (NodeState.READY, NodeState.UNSTABLE)
-
 
 def sets_rest(state: PassState) -> bool:
     """Return whether a pass can skip the sets: no row has changed, and none waits for a time."""
     view = state.view
     if not state.is_quiet:
         return False
-    is_timed = any(row.takeover or row.failure for row in view.volume_sets.values())
-    return not is_timed and all(node.state is not NodeState.DOWN for node in view.nodes.values())
+    is_timed = any(
+        row.takeover or row.failure or row.way_back or any(one.obstacle for one in row.standbys)
+        for row in view.volume_sets.values()
+    )
+    return not is_timed and all(node.state in ANSWERING for node in view.nodes.values())
 
 
 def drive_takeovers(
@@ -72,7 +84,9 @@ def drive_takeovers(
         before = None
         while (row := state.view.volume_sets[set_id]) is not before and not row.is_ended:
             before = row
-            if is_lost(state.view, row.owner):
+            if row.takeover is not None and row.is_seized:
+                _take_from_sick(state, row, row.takeover)
+            elif is_lost(state.view, row.owner):
                 _replace_owner(state, row, silent_ms.get(row.owner, 0), liveness, policy)
             elif row.takeover is None:
                 _plan(state, row)
@@ -80,6 +94,7 @@ def drive_takeovers(
                 state.do(CancelTakeover(id=row.id, takeover=row.takeover.number))
             else:
                 _hand_over(state, row, row.takeover)
+        close_way_back(state, row)
 
 
 # --- a lost owner -------------------------------------------------------------------------------
@@ -100,8 +115,13 @@ def _replace_owner(
 ) -> None:
     takeover = row.takeover
     if takeover is None or not row.is_lost:
-        last_seen_ms = state.now_ms - silent_ms
-        state.do(BeginTakeover(id=row.id, kind=TakeoverKind.LOST, last_seen_ms=last_seen_ms))
+        begin = BeginTakeover(
+            id=row.id,
+            kind=TakeoverKind.LOST,
+            last_seen_ms=state.now_ms - silent_ms,
+            unheard_ms=_unheard_ms(state.view, row),
+        )
+        state.do(begin)
         return
     if row.owner not in state.view.nodes:
         silent_ms = state.now_ms - takeover.began_ms
@@ -109,14 +129,28 @@ def _replace_owner(
     left_ms = patience_ms(state.view, row, policy) - min(silent_ms, liveness.leading_ms)
     if left_ms > 0:
         state.wake(state.now_ms + left_ms)
-        return
+    else:
+        _switch_to_best(state, row, takeover)
+
+
+def _unheard_ms(view: View, row: VolumeSet) -> int:
+    """Return how long the tasks of a silent owner may have served on. Nobody can tell a power cut
+    from a pulled cable. The store itself counts the time of an announced restart."""
+    has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
+    may_run = not has_announced and tasks_using(view, row.owner, row.volumes)
+    return round(1_000 * LEASE_S) if may_run else 0
+
+
+def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     if (best := best_offer(state.view, row)) is None:
         return
     is_awaited, until_ms = _is_awaited(state.view, row), takeover.began_ms + OFFERS_MS
     if is_awaited and takeover.is_accepted and state.now_ms < until_ms:
         state.wake(until_ms)
     elif takeover.is_accepted or (is_bearable(row, best[1]) and not is_awaited):
-        state.do(SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0]))
+        state.do(
+            SwitchOwner(id=row.id, takeover=takeover.number, node_id=best[0], keeps_history=True)
+        )
 
 
 def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
@@ -136,16 +170,54 @@ def is_bearable(row: VolumeSet, offer: Offer) -> bool:
 
 
 def _is_awaited(view: View, row: VolumeSet) -> bool:
-    """Return whether a standby that is not down may still offer a newer copy."""
-    return any(
-        one.offer is None or not _is_up(view, one.node_id)
-        for one in row.standbys
-        if one.state is not CopyState.COPYING and not is_lost(view, one.node_id)
-    )
+    """Return whether a standby that could take over may still offer a newer copy."""
+    return any(one.offer is None or not _is_up(view, one.node_id) for one in takers_of(view, row))
+
+
+def takers_of(view: View, row: VolumeSet) -> list[Standby]:
+    """Return the standbys that have a complete copy, and could start its tasks."""
+    complete = (one for one in row.standbys if one.state is not CopyState.COPYING)
+    return [one for one in complete if can_start_sets(view, one.node_id)]
 
 
 def _is_up(view: View, node_id: NodeId) -> bool:
-    return node_id in view.nodes and view.nodes[node_id].state in _UP
+    return can_start_sets(view, node_id) and view.nodes[node_id].state in ANSWERING
+
+
+# --- a sick owner that cannot hand over ---------------------------------------------------------
+
+
+def _may_seize(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner is so sick, and a standby so well, that it is worth a loss."""
+    owner = view.nodes[row.owner]
+    is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
+    nodes = (view.nodes[one.node_id] for one in takers_of(view, row))
+    has_heir = any(is_open(node) and not node.description.low_volume_pool for node in nodes)
+    is_known = managers_know(view, WITH_AILMENTS) and not is_earlier(owner, WITH_AILMENTS)
+    return is_ill and has_heir and is_known
+
+
+def _seize(state: PassState, row: VolumeSet) -> None:
+    cause = state.view.nodes[row.owner].sickness
+    state.do(BeginTakeover(id=row.id, kind=TakeoverKind.LOST, cause=cause))
+
+
+def _take_from_sick(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
+    """Switch once the owner has fenced its tasks. This never keeps them stopped for a person."""
+    view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
+    best, is_down = best_offer(view, row), is_lost(view, row.owner)
+    is_well = not is_down and not view.nodes[row.owner].ailments
+    is_too_old = best and not (is_bearable(row, best[1]) or _is_awaited(view, row))
+    if (is_down and not takeover.is_stopped) or is_well:
+        state.do(cancel)
+    elif not takers_of(view, row) or state.now_ms >= takeover.began_ms + STALL_MS:
+        state.do(evolve(cancel, message="no standby was ready to take over"))
+    elif is_too_old and not takeover.is_accepted:
+        state.do(evolve(cancel, message="the copy may lack more writes than `max_loss` allows"))
+    else:
+        state.wake(takeover.began_ms + STALL_MS)
+        stop_tasks(state, tasks_beside(view, row.owner, row.volumes, with_anchors=True))
+        _switch_to_best(state, row, takeover)
 
 
 # --- planned takeovers --------------------------------------------------------------------------
@@ -154,23 +226,38 @@ def _is_up(view: View, node_id: NodeId) -> bool:
 def _plan(state: PassState, row: VolumeSet) -> None:
     """Begin a takeover if the set must leave its owner, and a standby is close enough to it."""
     view = state.view
-    owner = view.nodes[row.owner]
-    if row.moves_to is None and not _must_leave(view, row, owner):
+    owner, cause = view.nodes[row.owner], cause_to_leave(view, row, state.now_ms)
+    if row.moves_to is None and not cause and not is_unsuited(view, row):
         return
     if row.moves_to is not None and is_lost(view, row.moves_to):
         message = f"{name_of(view, row.moves_to)} went down"
         state.do(CancelTakeover(id=row.id, takeover=0, message=message))
         return
-    if row.failure and not owner.is_shutting_down and state.now_ms < row.failed_ms + PAUSE_MS:
+    is_news = any(one.event == SICK and one.at_ms > row.failed_ms for one in owner.events)
+    is_urgent = owner.is_shutting_down or (is_news and owner.is_sick_for_sets)
+    if row.failure and not is_urgent and state.now_ms < row.failed_ms + PAUSE_MS:
         state.wake(row.failed_ms + PAUSE_MS)
         return
-    if owner.state in _UP and (target := target_of(view, row)) is not None:
-        state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target))
+    if owner.state not in ANSWERING:
+        return
+    target = None if owner.suffers(AilmentKind.BROKEN_POOL) else target_of(view, row)
+    if target is not None:
+        state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target, cause=cause))
+    elif _is_crippled(view, row) and _may_seize(view, row):
+        _seize(state, row)
+
+
+def _is_crippled(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner can neither run the tasks nor bring a copy up to date."""
+    if view.nodes[row.owner].suffers(AilmentKind.BROKEN_POOL):
+        return True
+    is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
+    return not is_copied and not can_start_sets(view, row.owner)
 
 
 def target_of(view: View, row: VolumeSet) -> NodeId | None:
     """Return the standby to which the set can move now. Jobs and restores finish first."""
-    users = tasks_using(view, row.owner, row.volumes)
+    users = tasks_using(view, row.owner, row.volumes) if can_start_sets(view, row.owner) else ()
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
@@ -180,13 +267,6 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     return next((node_id for node_id in able if row.moves_to in (None, node_id)), None)
 
 
-def _must_leave(view: View, row: VolumeSet, owner: Node) -> bool:
-    if owner.availability is Availability.DRAIN or owner.is_shutting_down:
-        return True
-    is_judged = owner.description.keeps_sets and bool(owner.description.runtimes)
-    return is_judged and not can_run(members_of(view, row))(owner)
-
-
 def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     """Stop the tasks, and switch once the target has everything."""
     view, target = state.view, takeover.target
@@ -194,17 +274,30 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     grace_s = max((one.task.stop_grace_period_s for one in members_of(view, row)), default=0)
     allowed_ms = STALL_MS + round(1_000 * grace_s)
     standby = row.standby(target)
-    if is_lost(view, target) or state.now_ms >= takeover.began_ms + allowed_ms:
+    is_move = takeover.kind is TakeoverKind.PLANNED
+    may_seize = is_move and _may_seize(view, row)
+    if may_seize and not takeover.snapshot:
+        is_lossy = view.nodes[row.owner].suffers(AilmentKind.LINK)
+        allowed_ms = (LOSSY_MS if is_lossy else SICK_MS) + round(1_000 * grace_s)
+    is_late = state.now_ms >= takeover.began_ms + allowed_ms
+    if is_late and may_seize:
+        _seize(state, row)
+        return
+    if is_late or not can_start_sets(view, target):
         why = row.obstacle or (standby.obstacle if standby else "")
         message = f"it did not end within {span(allowed_ms)}{why and f': {why}'}"
-        message = f"{name_of(view, target)} went down" if is_lost(view, target) else message
+        if not can_start_sets(view, target):
+            message = (
+                f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is sick'}"
+            )
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)
-    is_move = takeover.kind is TakeoverKind.PLANNED
-    if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=is_move):
+    if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):
         stop_tasks(state, tasks)
     elif not is_move or (standby is not None and standby.offer is not None):
-        state.do(SwitchOwner(id=row.id, takeover=takeover.number, node_id=target))
+        state.do(
+            SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
+        )
     elif not takeover.is_stopped:
         state.do(NoteStopped(id=row.id, takeover=takeover.number))

@@ -63,9 +63,10 @@ def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> Nod
     times = (one for name in group.names for one in rejections(state.view, name).items())
     rejected = dict(sorted(times))  # the latest time of each node
 
-    def rank(node: Node) -> tuple[int, int, bool, int, str]:
+    def rank(node: Node) -> tuple[int, bool, int, bool, int, str]:
         misfits, tasks = _misfits(state, group, node), state.load_of(node.id).tasks
-        return misfits, rejected.get(node.id, -1), node.id not in liked, tasks, node.name
+        rejected_ms = rejected.get(node.id, -1)
+        return misfits, node.is_sick, rejected_ms, node.id not in liked, tasks, node.name
 
     best = min(ready, key=rank, default=None)
     return None if best is None else best.id

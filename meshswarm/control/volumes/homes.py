@@ -165,7 +165,8 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
 
 def _with_pool(view: View) -> Home | None:
     """Return the nodes on which new volumes can get a standby."""
-    nodes = frozenset(node.id for node in view.nodes.values() if node.description.keeps_sets)
+    able = [node for node in view.nodes.values() if node.description.keeps_sets]
+    nodes = frozenset(node.id for node in [one for one in able if not one.ailments] or able)
     return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 
 

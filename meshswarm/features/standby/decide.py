@@ -2,11 +2,18 @@
 
 from collections.abc import Collection, Set
 
+from meshswarm.ids import NodeId
 from meshswarm.model.standby_messages import Listing
-from meshswarm.model.volume_set import KEPT_PREFIX, CopyState, VolumeSet, order_of
+from meshswarm.model.volume_set import KEPT_PREFIX, CopyState, TakeoverKind, VolumeSet, order_of
 
 BEHIND_MS = 30_000
 """A copy that is older than this, or than the set's `max_loss_s`, is behind."""
+
+UNANSWERED_MS = 10_000
+"""A copy is behind after this time already if its owner does not answer."""
+
+FROZEN_MS = 22_000
+"""How long a standby waits for a silent owner whose host answers, and starts its node again."""
 
 
 def newest_copy(row: VolumeSet, snapshots: Collection[str]) -> str:
@@ -55,3 +62,17 @@ def is_ahead(row: VolumeSet, epoch: int | None, snapshots: Collection[str]) -> b
     """
     regular = (one for one in snapshots if not one.startswith(KEPT_PREFIX))
     return (epoch or 0) > row.epoch or any(order_of(one)[0] > row.revision for one in regular)
+
+
+def room_to_run(used_bytes: int) -> int:
+    """Return the free space that tasks need to start from a copy in a pool with this much data.
+
+    The snapshot keeps its blocks, so all that a database rewrites in its recovery takes new room.
+    """
+    return min(used_bytes // 3, 2 << 30)
+
+
+def unmeasured(row: VolumeSet, me: NodeId) -> list[int]:
+    """Return the lost epochs of this node whose last writes the cluster has yet to learn."""
+    lost = (one for one in row.history if one.kind is TakeoverKind.LOST and one.source == me)
+    return [one.epoch for one in lost if one.epoch and not one.is_measured]

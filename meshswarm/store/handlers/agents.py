@@ -4,13 +4,14 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
+from meshswarm.model.ailment import Ailment, Symptoms
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, NodeState
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.lookups.restored import inherited_labels
 from meshswarm.store.task_rows import altered
-from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, ReportSymptoms
 from meshswarm.store.transaction import Transaction
 
 Effects = tuple[tuple[str, str], ...]
@@ -68,6 +69,7 @@ def register_node(transaction: Transaction, command: RegisterNode) -> Effects:
         events=_events_after(present, command.description.low_disk, view.clock_ms),
         restart_ms=0 if command.incarnation > present.incarnation else present.restart_ms,
         is_shutting_down=present.is_shutting_down and command.incarnation == present.incarnation,
+        symptoms=present.symptoms if command.incarnation == present.incarnation else Symptoms(),
     )
     if updated == view.nodes.get(command.node_id):
         return ((command.name, "unchanged"),)
@@ -84,7 +86,9 @@ def _events_after(node: Node, low_disk: str, now_ms: int) -> tuple[NodeEvent, ..
     return (*node.events, event)[-MAX_EVENTS:]
 
 
-def _announcer(transaction: Transaction, command: AnnounceRestart | AnnounceShutdown) -> Node:
+def _announcer(
+    transaction: Transaction, command: AnnounceRestart | AnnounceShutdown | ReportSymptoms
+) -> Node:
     node = transaction.view.nodes.get(command.node_id)
     if node is None:
         raise NotFound(f"there is no node {command.node_id!r}")
@@ -111,6 +115,19 @@ def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effe
         raise Invalid(f"a restart may take up to {MAX_RESTART_MS} ms, not {command.restart_ms}")
     transaction.put_node(evolve(node, restart_ms=command.restart_ms))
     return ((node.name, "restarts"),)
+
+
+def report_symptoms(transaction: Transaction, command: ReportSymptoms) -> Effects:
+    """Record a node's observations: one ailment of each kind, and only nodes that exist."""
+    node, said, known = _announcer(transaction, command), command.symptoms, transaction.view.nodes
+    ailments = {one.kind: Ailment(one.kind, one.message[:MAX_MESSAGE]) for one in said.ailments}
+    symptoms = Symptoms(
+        ailments=tuple(ailments.values()),
+        unreached=tuple(sorted({one for one in said.unreached if one in known})),
+        lossy=tuple(sorted({one for one in said.lossy if one in known})),
+    )
+    transaction.put_node(evolve(node, symptoms=symptoms))
+    return ()
 
 
 def report_tasks(transaction: Transaction, command: ReportTasks) -> Effects:

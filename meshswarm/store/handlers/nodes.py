@@ -4,12 +4,12 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
-from meshswarm.model.node import MAX_EVENTS, Node, NodeEvent, NodeRole, NodeState
+from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRole, NodeState
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.set_prospects import sets_keeping
 from meshswarm.store.topics.last_words import KeepLastWords
-from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent
+from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -80,6 +80,20 @@ def record_event(transaction: Transaction, command: RecordNodeEvent) -> Effects:
     )
     transaction.put_node(evolve(node, events=(*node.events, event)[-MAX_EVENTS:]))
     return ((node.name, command.event),)
+
+
+def set_ailments(transaction: Transaction, command: SetAilments) -> Effects:
+    """Record the verdict, with an event if the node has other ailments than before."""
+    before = transaction.view.nodes.get(command.node_id)
+    if before is None:
+        raise NotFound(f"there is no node {command.node_id!r}")
+    transaction.put_node(node := evolve(before, ailments=command.ailments))
+    if node.sickness == before.sickness:
+        return ()
+    event = RecordNodeEvent(
+        node_id=node.id, event=SICK if node.ailments else WELL, message=node.sickness
+    )
+    return record_event(transaction, event)
 
 
 def keep_last_words(transaction: Transaction, command: KeepLastWords) -> Effects:

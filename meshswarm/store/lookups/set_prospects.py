@@ -9,7 +9,12 @@ from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.volume_set import CopyState, VolumeSet
-from meshswarm.store.lookups.volume_sets import is_switching, sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_sets import (
+    can_start_sets,
+    is_switching,
+    sets_by_volume,
+    sorted_sets,
+)
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
@@ -35,6 +40,9 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         if all(_is_down(view, one) for one in whole):
             text = f"it waits for the copy on {_names(view, whole)}, which is down too"
             return Prospect(f"{text}; to give the data up", f"{_forget(view, row)} --force")
+        if not any(can_start_sets(view, one) for one in whole):
+            text = f"it waits for the copy on {_names(view, whole)}, which is sick; see"
+            return Prospect(text, "meshswarm doctor")
         if offers and all(ms is None or ms > 1_000 * row.policy.max_loss_s for ms in offers):
             text = "the copy may lack more writes than `max_loss` allows; to accept that"
             return Prospect(text, f"meshswarm volume takeover {volume}")
@@ -45,6 +53,8 @@ def prospect_of(view: View, row: VolumeSet) -> Prospect:
         return Prospect("no node that is up keeps a copy; see", "meshswarm help standby")
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
+    if all(view.nodes[one].is_sick_for_sets for one in active):
+        return Prospect(f"its standby on {_names(view, active)} is sick; see", "meshswarm doctor")
     if row.failure:
         again = f"meshswarm volume move {volume} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure}); to try again", again)

@@ -6,10 +6,12 @@ from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node import NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_set import SetPeer, VolumeSet
+from meshswarm.model.volume_set import SetPeer, Switch, VolumeSet, order_of
 from meshswarm.store.view import View
 
 _recent: tuple[object, Mapping[str, VolumeSet]] = (None, {})
@@ -67,6 +69,27 @@ def set_among(view: View, volumes: Iterable[str], nodes: Collection[NodeId]) -> 
 def is_switching(row: VolumeSet) -> bool:
     """Return whether a takeover is under way, or the new owner has yet to set up its data."""
     return row.takeover is not None or (bool(row.base) and row.started_epoch < row.epoch)
+
+
+def copied_ms(row: VolumeSet, snapshot: str) -> int:
+    """Return when the present owner took this snapshot, by its wall clock; 0 if another did."""
+    revision, _, taken_ms = order_of(snapshot)
+    return taken_ms if revision == row.revision else 0
+
+
+def can_start_sets(view: View, node_id: NodeId) -> bool:
+    """Return whether the node is not down, and has a working engine and pool."""
+    node = view.nodes.get(node_id)
+    if node is None or node.state is NodeState.DOWN:
+        return False
+    return not node.suffers(AilmentKind.ENGINE, AilmentKind.BROKEN_POOL)
+
+
+def way_back_of(view: View, row: VolumeSet) -> Switch | None:
+    """Return the takeover that can be undone now: the tasks have not worked since, and the lost
+    owner is back with its data."""
+    lost = next((one for one in row.history if one.epoch == row.way_back and one.is_measured), None)
+    return lost if lost and row.takeover is None and can_start_sets(view, lost.source) else None
 
 
 def members_of(view: View, row: VolumeSet) -> list[ServiceSpec]:

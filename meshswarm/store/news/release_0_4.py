@@ -23,6 +23,7 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.commands import PauseRollout, PutStack, RollBackService
+from meshswarm.store.news import release_0_5
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.backups import BackupCommand
 from meshswarm.store.topics.entry import PutAddressMove
@@ -92,7 +93,8 @@ NEWS |= News(classes=frozenset({RevertStack, RollBackStack, SettleRevision}))
 NEWS |= News(
     classes=frozenset({sets.StandbyPolicy, sets.PoolFacts, sets.VolumeSet, sets.Change})
     | {sets.Standby, sets.CopyState, sets.Offer, sets.KeptSnapshot}
-    | {sets.Takeover, sets.TakeoverKind, sets.Switch, *get_args(VolumeSetCommand)},
+    | {sets.Takeover, sets.TakeoverKind, sets.Switch}
+    | ({*get_args(VolumeSetCommand)} - release_0_5.NEWS.classes),
     attributes={ServiceSpec: frozenset({"standby"}), NodeDescription: frozenset({"volume_pool"})},
     tables=frozenset({Table.VOLUME_SETS}),
 )

@@ -1,5 +1,31 @@
 """List the additions of release 0.5, topic by topic."""
 
+from meshswarm.model import volume_set as sets
+from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
+from meshswarm.model.node import Node
 from meshswarm.store.news.news import News
+from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
+from meshswarm.store.topics.volume_sets import (
+    BeginTakeover,
+    CloseWayBack,
+    ReportFenced,
+    ReportLastWrite,
+    ReturnSet,
+    SeizeSet,
+    SwitchOwner,
+)
 
-NEWS = News()
+NEWS = News(
+    classes=frozenset({Ailment, AilmentKind, Symptoms, ReportSymptoms, SetAilments}),
+    attributes={Node: frozenset({"symptoms", "ailments"})},
+)
+NEWS |= News(
+    classes=frozenset({SeizeSet, ReturnSet, CloseWayBack, ReportFenced, ReportLastWrite}),
+    attributes={
+        sets.VolumeSet: frozenset({"earlier_switches", "way_back"}),
+        sets.Takeover: frozenset({"cause", "unheard_ms"}),
+        sets.Switch: frozenset({"epoch", "source_name", "cause", "copied_ms", "is_measured"}),
+        BeginTakeover: frozenset({"cause", "unheard_ms"}),
+        SwitchOwner: frozenset({"keeps_history"}),
+    },
+)

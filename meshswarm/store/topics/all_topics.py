@@ -29,6 +29,8 @@ from meshswarm.store.topics.nodes import (
     AnnounceShutdown,
     ForgetNode,
     RecordNodeEvent,
+    ReportSymptoms,
+    SetAilments,
 )
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
@@ -46,6 +48,8 @@ TopicCommand = (
     | AnnounceRestart
     | AnnounceShutdown
     | RecordNodeEvent
+    | ReportSymptoms
+    | SetAilments
     | ImportMembers
     | JoinCluster
     | PutClientKey

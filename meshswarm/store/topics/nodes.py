@@ -3,6 +3,7 @@
 from attrs import frozen
 
 from meshswarm.ids import NodeId
+from meshswarm.model.ailment import Ailment, Symptoms
 
 
 @frozen(kw_only=True)
@@ -47,3 +48,20 @@ class RecordNodeEvent:
     event: str
     """A value of `model.node.NodeEvent.event`."""
     message: str = ""
+
+
+@frozen(kw_only=True)
+class ReportSymptoms:
+    """Record what a node has observed. Refused if a newer process of the node has registered."""
+
+    node_id: NodeId
+    incarnation: int
+    symptoms: Symptoms
+
+
+@frozen(kw_only=True)
+class SetAilments:
+    """Record the leader's verdict on what ails a node."""
+
+    node_id: NodeId
+    ailments: tuple[Ailment, ...]

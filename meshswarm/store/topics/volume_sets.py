@@ -27,6 +27,22 @@ class AcceptLoss:
 
 
 @frozen(kw_only=True)
+class SeizeSet:
+    """Fence the tasks of a sick owner, and let a standby take over, however old its copy is."""
+
+    id: str
+    epoch: int
+
+
+@frozen(kw_only=True)
+class ReturnSet:
+    """Return to the data of this epoch on its former owner. The present data is kept aside."""
+
+    id: str
+    epoch: int
+
+
+@frozen(kw_only=True)
 class KeepSnapshot:
     """Let the owner take a snapshot and keep it. The effect has the snapshot's name."""
 
@@ -82,6 +98,8 @@ class BeginTakeover:
     kind: TakeoverKind
     target: NodeId | None = None
     last_seen_ms: int = 0
+    cause: str = ""
+    unheard_ms: int = 0
 
 
 @frozen(kw_only=True)
@@ -108,6 +126,15 @@ class SwitchOwner:
     id: str
     takeover: int
     node_id: NodeId
+    keeps_history: bool = False
+    """Whether earlier takeovers stay on record. Release 0.4 kept only the last."""
+
+
+@frozen(kw_only=True)
+class CloseWayBack:
+    """Record that the set's tasks have worked since its owner was lost."""
+
+    id: str
 
 
 # --- agents -------------------------------------------------------------------------------------
@@ -153,8 +180,32 @@ class ReportDropped:
     node_id: NodeId
 
 
-UserSetCommand = MoveSet | AcceptLoss | KeepSnapshot | DropSnapshot | RestoreSnapshot
-SetReport = ReportOwner | ReportStandby | ReportDropped
+@frozen(kw_only=True)
+class ReportFenced:
+    """Report that a sick owner has renewed no lease of the set for longer than a lease lasts."""
+
+    id: str
+    node_id: NodeId
+    takeover: int
+    cut_ago_ms: int = 0
+    """For how long its tasks are known to have been cut off."""
+
+
+@frozen(kw_only=True)
+class ReportLastWrite:
+    """Report when the data of a lost epoch was last written, by its former owner's wall clock."""
+
+    id: str
+    node_id: NodeId
+    epoch: int
+    written_ms: int | None
+    """None if the node has the data, but cannot tell."""
+
+
+UserSetCommand = (
+    MoveSet | AcceptLoss | KeepSnapshot | DropSnapshot | RestoreSnapshot | SeizeSet | ReturnSet
+)
+SetReport = ReportOwner | ReportStandby | ReportDropped | ReportFenced | ReportLastWrite
 VolumeSetCommand = (
     UserSetCommand
     | SetReport
@@ -164,4 +215,5 @@ VolumeSetCommand = (
     | NoteStopped
     | CancelTakeover
     | SwitchOwner
+    | CloseWayBack
 )

@@ -186,7 +186,7 @@ def test_a_port_of_a_task_is_named_on_its_node_as_the_node_chose_it(shop):
 
 
 def test_a_node_that_is_down_has_no_address(shop):
-    shop.deploy("web: {image: web, ports: ['8080:80']}")
+    shop.deploy("web: {image: web, ports: ['8080:80'], scale: 2}")
     down = evolve(shop.view.find_node("n1"), state=NodeState.DOWN)
     shop.view = evolve(shop.view, nodes=shop.view.nodes.set(down.id, down))
     found = [one.address for one in addresses_of(shop.view, "shop")["shop_web"]]
@@ -224,3 +224,8 @@ def test_routes_of_the_entry_are_urls(shop, routed, urls):
         PutService(spec=service_of(settings)),
     )
     assert shop.addresses(web) == urls
+
+
+def test_a_service_without_a_serving_task_has_no_address(shop):
+    shop.deploy("web: {image: web, ports: ['8080:80'], scale: 0}")
+    assert {} == addresses_of(shop.view, "shop")

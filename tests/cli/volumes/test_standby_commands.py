@@ -87,7 +87,7 @@ def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
     assert "volume move t_data --to NODE" in guarded.err
     lose_owner_beyond_max_loss(guarded)
     assert 0 != guarded.run("volume takeover t_data")
-    assert "the copy of t_data on n2 may lack up to 9 min" in guarded.err
+    assert "the copy of t_data on n2 may lack at most 9 min" in guarded.err
     for answer, code, owner in (("n\n", 1, "n1"), ("y\n", 0, "n2")):
         terminal = io.StringIO(answer)
         terminal.isatty = lambda: True
@@ -197,7 +197,7 @@ def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
     assert "volume takeover t_data" in guarded.out
     assert "volume forget" not in guarded.out
     assert guarded.out.startswith("t_db is down until you act: t_data is on n1, which is down")
-    assert "2. take the standby on n2 (it loses up to about " in guarded.out
+    assert "2. take the standby on n2 (it loses at most " in guarded.out
     guarded.copy_state = CopyState.COPYING
     guarded.settle()
     guarded.run("why t_db")

@@ -14,7 +14,7 @@ from tests.support.deciding import carried_out, decided, kinds, of_kind
 
 N = [node(f"n{number}") for number in range(1, 7)]
 UNKNOWN = node("n1", state=NodeState.UNKNOWN)
-DOWN = node("n1", state=NodeState.DOWN, message="nothing was heard from it for 4 s")
+DOWN = node("n1", state=NodeState.DOWN, message="nothing was heard from it for at least 4 s")
 
 
 def _verdicts(decision: Decision) -> dict[NodeId, tuple[NodeState, str]]:
@@ -38,7 +38,7 @@ def test_a_node_is_ready_as_soon_as_it_is_heard() -> None:
 def test_a_node_is_down_after_four_seconds_of_silence() -> None:
     suspect = (NodeState.SUSPECT, "nothing was heard from it for 2 s")
     assert _verdicts(_judged(N[0], silent_ms=3_999)) == {N[0].id: suspect}
-    down = (NodeState.DOWN, "nothing was heard from it for 4 s")
+    down = (NodeState.DOWN, "nothing was heard from it for at least 4 s")
     assert _verdicts(_judged(N[0], silent_ms=4_000)) == {N[0].id: down}
 
 

@@ -67,7 +67,7 @@ def test_a_node_that_does_not_return_in_time_is_down_and_its_tasks_are_replaced(
     before = carried_out(before, decided(before))
     decision = decided(before, silent={"n1": 60_000})
     assert [SetNodeState, LoseTask, CreateTask] == kinds(decision)
-    message = "nothing was heard from it for 60 s, since it announced a restart"
+    message = "nothing was heard from it for at least 60 s, since it announced a restart"
     assert {"n1": (NodeState.DOWN, message)} == _states(before, n1=60_000)
 
 
@@ -88,7 +88,7 @@ def test_most_nodes_that_restart_in_order_are_no_storm() -> None:
     restarting = [evolve(one, restart_ms=60_000) for one in N[:4]]
     silent = {f"n{number}": 5_000 for number in range(1, 6)}
     states = _states(view([*restarting, *N[4:]]), **silent)
-    assert (NodeState.DOWN, "nothing was heard from it for 4 s") == states["n5"]
+    assert (NodeState.DOWN, "nothing was heard from it for at least 4 s") == states["n5"]
     assert {(NodeState.SUSPECT, SOON)} == {states[one.name] for one in restarting}
 
 
@@ -218,9 +218,10 @@ def test_why_tells_a_restart_and_what_keeps_a_task_on_a_dead_node() -> None:
     db = service("db", constraints=(ON_N1,))
     before = view([STOPS, N[1]], [db], [task(db, 1, STOPS)])
     assert f"its node is restarting, {SOON}" == _why(carried_out(before, decided(before)), db)
-    down = evolve(DOWN, message="nothing was heard from it for 4 s")
+    down = evolve(DOWN, message="nothing was heard from it for at least 4 s")
     assert (
-        "its node is down: nothing was heard from it for 4 s; it goes on there when the node "
+        "its node is down: nothing was heard from it for at least 4 s; "
+        "it goes on there when the node "
         "returns, because no other node takes it: no suitable node: 1 of 2 is down; 1 lacks "
         "node.hostname==host-n1"
     ) == _why(view([down, N[1]], [db], [task(db, 1, down)]), db)

@@ -9,11 +9,11 @@ from attrs import evolve
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.control.standby import takeovers
 from meshswarm.features.standby import decide
+from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.volume_set import Offer, VolumeSet, order_of
-from meshswarm.store.handlers.standby import takeovers as handlers
 from meshswarm.store.view import View
 from tools.sim.standby.hosts import SimFence
 from tools.sim.standby.storage import SimPool
@@ -75,8 +75,18 @@ def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
 
 
 def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
-    """The loss is counted only until a second before the owner's last sign of life."""
-    patch.setattr(handlers, "UNHEARD_MS", -1_000)
+    """The loss is counted only until the owner's last sign of life, although its lease ran on."""
+    patch.setattr(takeovers, "_unheard_ms", lambda view, row: 0)
+
+
+def renews_while_seized(patch: pytest.MonkeyPatch) -> None:
+    """A sick owner reports its tasks as fenced, but the leader's word still renews their leases."""
+    patch.setattr(SetKeeper, "is_given_up", lambda keeper, set_id: False)
+
+
+def drops_the_deputy(patch: pytest.MonkeyPatch) -> None:
+    """Standbys give a deputy no promises once its node counts as down."""
+    patch.setattr(Promises, "_may_promise", lambda promises, row, question: not row.is_lost)
 
 
 def begins_empty(patch: pytest.MonkeyPatch) -> None:

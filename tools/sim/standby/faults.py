@@ -13,6 +13,7 @@ from meshswarm.control.nodes.shutdown import awaited_tasks
 from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from tools.sim.network import Weather
 from tools.sim.standby.hosts import SetHost
@@ -33,7 +34,6 @@ BLIP_MS = 4_000
 SPANS = ((0, 10_000), (10_000, 16_000), (15_000, 22_000), (15_000, 35_000))
 """The ranges of the duration of harsh faults. Those of the second end as a takeover is decided."""
 
-FOREVER_MS = 1 << 40
 
 Fault = Callable[[SetHost, int], Coro[None]]
 """Makes a fault at a host, and ends it after the given milliseconds, or when it is cancelled."""
@@ -44,13 +44,8 @@ class SetFaults:
 
     def __init__(self, world: SetWorld, *, is_gentle: bool) -> None:
         self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
-        self._under_way = 0
         self._ending: set[EventLoop] = set()
         """The processes that have announced their end."""
-        self._ended_ms = -HEALING_MS
-        """When the last fault ended."""
-        self._is_quiet = True
-        """Whether the fault that begins now hits a cluster without other trouble."""
         world.ledger.is_gentle = is_gentle
         self._loop.spawn(self._gently() if is_gentle else self._harshly())
 
@@ -66,6 +61,7 @@ class SetFaults:
         rng = self._rng
         deadly: list[Fault] = [self.power, self.power, self.power, self.kill, self.freeze]
         deadly += [self.stop, self.isolate, self.one_way, self.block_mesh]
+        deadly += [self.ailment] * 4
         others: list[Fault] = [self.shutdown, self.unlink, self.storm, self.clog, self.set_clock]
         others += [self.elect, self.bad_pool]
         if kinds := rng.sample(others, rng.randint(0, 3)):
@@ -85,21 +81,13 @@ class SetFaults:
 
     async def _gently(self) -> None:
         rng = self._rng
-        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, RESTART_MS - 3_000)]
+        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, 3 * RESTART_MS)]
         kinds += [(one, BLIP_MS) for one in (self.isolate, self.one_way, self.kill, self.freeze)]
         kinds += [(self.lose_majority, 30_000)] * 3
         while True:
             fault, longest_ms = rng.choice(kinds)
-            victim = self._victim()
-            if fault == self.stop and self._is_vital_standby(victim):
-                longest_ms = BLIP_MS
-            await self._make(fault, victim, rng.randint(longest_ms // 2, longest_ms))
+            await self._make(fault, self._victim(), rng.randint(longest_ms // 2, longest_ms))
             await self._loop.sleep(HEALING_MS + rng.randrange(2_000))
-
-    def _is_vital_standby(self, host: SetHost) -> bool:
-        """Return whether both sources of a lease end with this host."""
-        rows = self._world.ledger.view.volume_sets.values()
-        return self._world.shape.manager_ids == (host.id,) and any(r.standby(host.id) for r in rows)
 
     def _victim(self) -> SetHost:
         """Return a host, most often the owner of a set."""
@@ -111,17 +99,13 @@ class SetFaults:
         world, name = self._world, fault.__name__.replace("_", " ")
         world.trace.log("fault", f"{name} at {host.id} for {lasts_ms} ms")
         world.trace.counts[f"of {name}"] += 1
-        self._is_quiet = not self._under_way and world.clock.now_ms >= self._ended_ms + HEALING_MS
-        self._under_way += 1
         await fault(host, lasts_ms)
         world.trace.log("over", f"{name} at {host.id}")
-        self._under_way, self._ended_ms = self._under_way - 1, world.clock.now_ms
 
     # --- hosts and nodes --------------------------------------------------------------------------
 
     def _start(self, host: SetHost) -> None:
         if not host.is_up:
-            self._world.ledger.known_ends.pop(host.id, None)
             self._world.start(host.id)
 
     async def _stay_down(self, host: SetHost, lasts_ms: int, *, power: bool) -> None:
@@ -131,8 +115,6 @@ class SetFaults:
 
     async def power(self, host: SetHost, lasts_ms: int) -> None:
         """Cut the host's power."""
-        if self._is_quiet:
-            self._world.ledger.known_ends[host.id] = self._world.clock.now_ms
         await self._stay_down(host, lasts_ms, power=True)
 
     async def kill(self, host: SetHost, lasts_ms: int) -> None:
@@ -167,11 +149,11 @@ class SetFaults:
 
     async def stop(self, host: SetHost, lasts_ms: int) -> None:
         """End the node's process after it has announced a restart, which may take too long."""
-        world, is_quiet = self._world, self._is_quiet
+        world = self._world
         announce = partial(world.agents[host.id].announce_restart, RESTART_MS, 2.0)
         if await self._announces(host, announce):
-            if is_quiet and world.ledger.view.nodes[host.id].restart_ms:
-                world.ledger.known_ends[host.id] = FOREVER_MS
+            if world.ledger.is_gentle or self._rng.random() < 0.7:  # else it fails to start
+                world.leave_deputy(host)
             await self._stay_down(host, lasts_ms, power=False)
 
     async def shutdown(self, host: SetHost, lasts_ms: int) -> None:
@@ -205,6 +187,21 @@ class SetFaults:
         finally:
             storage.is_slow = storage.is_failing = False
             self._describe(host, "")
+
+    async def ailment(self, host: SetHost, lasts_ms: int) -> None:
+        """Make the host sick, while its node runs and is heard."""
+        kinds = (AilmentKind.ENGINE, AilmentKind.BROKEN_POOL) * 2 + (AilmentKind.DISK,)
+        kind = self._rng.choice(kinds)
+        host.ailments.add(kind)
+        host.sees_tasks = self._rng.random() < 0.5
+        host.storage.is_broken = AilmentKind.BROKEN_POOL in host.ailments
+        if self._rng.random() < 0.3:  # both at once
+            host.ailments.add(AilmentKind.ENGINE)
+        try:
+            await self._loop.sleep(2 * lasts_ms)
+        finally:
+            host.ailments.clear()
+            host.storage.is_broken = False
 
     def _describe(self, host: SetHost, low_space: str) -> None:
         host.storage.facts = evolve(host.storage.facts, low_space=low_space)

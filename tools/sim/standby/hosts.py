@@ -6,12 +6,16 @@ from attrs import Factory, define, evolve
 
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.agent.runtimes.fake import SIGKILL, SIGTERM
-from meshswarm.agent.runtimes.interface import killed_by
+from meshswarm.agent.runtimes.interface import RuntimeFailure, killed_by
+from meshswarm.agent.task_record import Held
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.runtime import SimRuntime
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import TaskSpec
+from meshswarm.model.task import Reason
 from tools.sim.network import Network
 from tools.sim.standby.storage import Storage
 
@@ -28,6 +32,11 @@ class SetHost(Host):
     """The speed of the clock by which it counts leases; 1.0 is right."""
     leases: dict[TaskId, Leased] = Factory(dict)
     """The deadlines that its fence has."""
+    ailments: set[AilmentKind] = Factory(set)
+    """What its node finds wrong with it."""
+    sees_tasks: bool = True
+    """Whether its node can stop tasks while the engine is sick."""
+    deputy: EventLoop | None = None
     _booted_ms: int = 0
 
     def boot_ms(self) -> int:
@@ -42,6 +51,16 @@ class SetHost(Host):
     def volumes_of(self, task_id: TaskId) -> list[str]:
         """Return the volumes that a task of this host mounts."""
         return [str(mount.source) for mount in self.specs[task_id].mounts]
+
+    def ailment(self, kind: AilmentKind) -> Ailment | None:
+        """Return the ailment of this kind, if the host has it."""
+        return Ailment(kind, f"its {kind.value} is sick") if kind in self.ailments else None
+
+    def dismiss_deputy(self) -> None:
+        """End the process that stands in for its stopped node."""
+        if self.deputy is not None:
+            self.deputy.end()
+            self.deputy = None
 
     def in_use(self) -> set[str]:
         """Return the volumes that running containers mount."""
@@ -67,11 +86,33 @@ class SetHost(Host):
     def lose_power(self) -> None:
         """End all tasks, and lose everything that does not outlive a boot."""
         super().lose_power()
+        self.dismiss_deputy()
         self.storage.lose_power(self.rng)
         self.leases.clear()
         self._booted_ms = self.clock.now_ms
         for path in self.data_dir.glob("standby/*.renewed"):  # each has the id of its boot
             path.unlink()
+
+
+class SickRuntime(SimRuntime):
+    """An engine that starts nothing while it is sick, and may not be able to stop anything."""
+
+    _host: SetHost
+
+    def _refuse_if_sick(self) -> None:
+        if AilmentKind.ENGINE in self._host.ailments:
+            raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "the engine does not answer")
+
+    async def start(self, task_id: TaskId) -> Held:
+        """Start the task's container."""
+        self._refuse_if_sick()
+        return await super().start(task_id)
+
+    async def stop(self, task_id: TaskId, *, kill: bool) -> None:
+        """Stop the task."""
+        if not self._host.sees_tasks:
+            self._refuse_if_sick()
+        await super().stop(task_id, kill=kill)
 
 
 class SimFence:

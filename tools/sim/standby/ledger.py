@@ -31,8 +31,6 @@ class Ledger(ControlChecker):
         super().__init__()
         self.view = View()
         self.confirmed: Data = {}
-        self.known_ends: dict[NodeId, int] = {}
-        """For hosts whose end the cluster can date: the time until which their tasks may write."""
         self.is_gentle = False
         """Whether the present faults must neither stop a task nor cause a takeover."""
         self._hosts, self._trace = hosts, trace
@@ -93,7 +91,8 @@ class Ledger(ControlChecker):
                 self._switched(old, new, new.last_switch)
 
     def _switched(self, old: VolumeSet, new: VolumeSet, switch: Switch) -> None:
-        self._trace.log(f"takeover ({switch.kind.value})", f"{new.title}: {switch}")
+        kind = f"{switch.kind.value}, from a sick host" if switch.cause else switch.kind.value
+        self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
         source = self._hosts[old.owner]
         if any(old.volumes.intersection(source.volumes_of(one)) for one in source.answering()):
             raise Violation(f"two copies of {new.title} can answer: {source.id} is not fenced")
@@ -125,7 +124,7 @@ class Ledger(ControlChecker):
         is_bearable = stated_ms is not None and stated_ms <= 1_000 * old.policy.max_loss_s
         if not is_bearable and not old.takeover.is_accepted:
             raise Violation(f"{name} loses {stated_ms} ms, and no user has accepted that")
-        if lost and stated_ms is not None and lost[-1] <= self.known_ends.get(old.owner, -1):
+        if lost and stated_ms is not None:
             self._trace.counts["stated loss checked"] += 1
             if stated_ms < lost[-1] - lost[0]:
                 raise Violation(f"{name} loses {lost[-1] - lost[0]} ms, but {stated_ms} are stated")

@@ -10,6 +10,7 @@ from attrs import Factory, define
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.forecast.clock import EventLoop
+from meshswarm.model.standby_messages import Aside
 from meshswarm.model.volume_set import PoolFacts
 
 History = tuple[int, ...]
@@ -31,6 +32,7 @@ class Live:
 
     epoch: int
     data: Data
+    set_id: str = ""
     durable: dict[str, int] = Factory(dict)
     """How many writes to each volume survive a power cut."""
 
@@ -53,6 +55,8 @@ class Storage:
     asides: list[Live] = Factory(list)
     is_slow: bool = False
     is_failing: bool = False
+    is_broken: bool = False
+    """Whether the pool refuses every change. Its tasks write on, which is the worst case."""
 
     def place_of(self, volume: str) -> Data:
         """Return the data that a task changes by writing to this volume."""
@@ -82,7 +86,8 @@ class SimPool:
     async def _work(self) -> None:
         """Take some time, and fail if the pool is meant to. A change takes effect afterwards."""
         await self._loop.sleep(self._rng.randrange(SLOW_MS if self._storage.is_slow else CALL_MS))
-        if self._storage.is_failing and self._rng.random() < FAILING_SHARE:
+        fails = self._storage.is_failing and self._rng.random() < FAILING_SHARE
+        if fails or self._storage.is_broken:
             raise Unavailable("the pool fails")
 
     def _snapshots(self, set_id: str) -> dict[str, Data]:
@@ -111,7 +116,7 @@ class SimPool:
         """Create the live data."""
         await self._work()
         assert set_id not in self._storage.live, "live data is never replaced"
-        self._storage.live[set_id] = Live(epoch, self._snapshot(set_id, base))
+        self._storage.live[set_id] = Live(epoch, self._snapshot(set_id, base), set_id)
         self._storage.live[set_id].sync()
 
     async def retire(self, set_id: str, *, keeps: bool) -> None:
@@ -122,6 +127,11 @@ class SimPool:
         storage.shown = {name: one for name, one in storage.shown.items() if one != set_id}
         if (live := storage.live.pop(set_id, None)) is not None and keeps:
             storage.asides.append(live)
+
+    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+        """Return the data of this epoch that is kept aside, without the time of its last write."""
+        is_kept = any((one.set_id, one.epoch) == (set_id, epoch) for one in self._storage.asides)
+        return Aside(id="", set_id=set_id, epoch=epoch, volumes=(), at_ms=0) if is_kept else None
 
     async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the volume show live data."""

@@ -12,21 +12,23 @@ from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Start
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
+from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import SetKeeper
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.runtime import SimCalls, SimRuntime, Verb
+from meshswarm.forecast.runtime import SimCalls, Verb
 from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.peers import Peer
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from tools.sim.endpoint import SimEndpoint
 from tools.sim.journal import CLUSTER
 from tools.sim.network import Destination
 from tools.sim.process import Process, SharedParts
-from tools.sim.standby.hosts import Post, SetHost, SimDatagrams, SimFence
+from tools.sim.standby.hosts import Post, SetHost, SickRuntime, SimDatagrams, SimFence
 from tools.sim.standby.ledger import Ledger
 from tools.sim.standby.storage import SimPool
 from tools.sim.world import World
@@ -51,6 +53,7 @@ class SetWorld(World):
         self.set_hosts: dict[NodeId, SetHost] = {}
         self.agents: dict[NodeId, Agent] = {}
         """The agent of each node's latest process."""
+        self.keepers: dict[NodeId, SetKeeper] = {}
         super().__init__(rng, shape, listener)
         self.clock.after(WRITE_MS, self._write)
 
@@ -81,6 +84,14 @@ class SetWorld(World):
             (host.data_dir / "contact").unlink(missing_ok=True)
         if power:
             self.ledger.lost_power(host)
+
+    def leave_deputy(self, host: SetHost) -> None:
+        """End the node's process, and let a deputy stand in for it."""
+        charge = self.keepers[host.id].charge()
+        self.kill(host.id)
+        loop = host.deputy = EventLoop(self.clock)
+        datagrams, fence = SimDatagrams(self.post, host.id, loop), SimFence(host, loop)
+        loop.spawn(stand_in(charge, datagrams, fence, host.boot_ms, host.data_dir / "standby"))
 
     def _write(self) -> None:
         for host in self.set_hosts.values():
@@ -130,7 +141,7 @@ class _SetProcess(Process):
             ),
             managers,
             host.data_dir,
-            [SimRuntime(host, loop, rng, world.carrying_out, RuntimeKind.DOCKER)],
+            [SickRuntime(host, loop, rng, world.carrying_out, RuntimeKind.DOCKER)],
             Surroundings(
                 wall_ms=host.wall_ms,
                 boot_ms=host.boot_ms,
@@ -141,6 +152,10 @@ class _SetProcess(Process):
             ),
         )
         pool = SimPool(host.storage, loop, rng, host.in_use)
-        keeper = SetKeeper(agent, pool, SimDatagrams(world.post, host.id, loop))
+        host.dismiss_deputy()
+        agent.symptoms.sources += [partial(host.ailment, kind) for kind in AilmentKind]
+        keeper = world.keepers[host.id] = SetKeeper(
+            agent, pool, SimDatagrams(world.post, host.id, loop)
+        )
         agent.supervisor.volume_sets, agent.parts["volume sets"] = keeper, keeper.run
         return agent

@@ -184,6 +184,7 @@ class DockerRuntime:
             async with asyncio.timeout(VERSION_TIMEOUT_S):
                 return await self._lists.run(self._engine.version)
         except TimeoutError:
+            self.watch.pulse.is_doubted = True
             message = f"the Docker engine did not answer within {VERSION_TIMEOUT_S:g} s"
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, message) from None
 
@@ -380,10 +381,13 @@ class DockerRuntime:
         self._permits.take(task_id)
         held = self.board.look(task_id)
         if held is not None and held.state is HeldState.RUNNING:
+            signal = "SIGKILL" if kill else held.stop_signal
+            if self.board.silence and self.board.sees_tasks:
+                await self.watch.pulse.signal(held, signal)
+                return
             if held.hooks and not kill:
                 await self._hooks.stopping(held)
             self.watch.stops(held)
-            signal = "SIGKILL" if kill else held.stop_signal
             await self._change(self._engine.signal, held.runtime_id, signal)
 
     async def signal(self, task_id: TaskId, name: str) -> None:
@@ -409,7 +413,7 @@ class DockerRuntime:
 
         The command is then killed, unless the engine runs on another host.
         """
-        container = self._container(task_id)
+        container = self._held(task_id).runtime_id
         with self._stream_slot():
             return await pipes.execute(self._engine, self._streams, container, argv, timeout_s)
 
@@ -439,7 +443,7 @@ class DockerRuntime:
 
     async def stats(self, task_id: TaskId) -> Stats:
         """Return the present resource use of the container."""
-        return await self._looks.run(self._engine.stats, self._container(task_id))
+        return await self._looks.run(self._engine.stats, self._held(task_id).runtime_id)
 
     async def logs(
         self, task_id: TaskId, *, follow: bool, tail: int | None, since_ms: int
@@ -464,9 +468,6 @@ class DockerRuntime:
         if held is None:
             raise RuntimeFailure(Reason.START_FAILED, f"task {task_id} has no container here")
         return held
-
-    def _container(self, task_id: TaskId) -> str:
-        return self._held(task_id).runtime_id
 
     async def _change(self, work: Callable[..., T], *arguments: Any) -> T:
         """Change something in the engine; fail at once if the engine does not answer.

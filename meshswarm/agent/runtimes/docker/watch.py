@@ -17,6 +17,7 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.streams import end, next_of
+from meshswarm.agent.runtimes.docker.pulse import Pulse
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import TaskId
@@ -25,7 +26,7 @@ from meshswarm.model.task import Health
 log = logging.getLogger(__name__)
 
 RECONNECT_FIRST_S = 0.5
-RECONNECT_MAX_S = 5.0
+RECONNECT_MAX_S = 2.0
 
 KILLED = 137
 """The exit code of a container that got SIGKILL."""
@@ -56,6 +57,7 @@ class Watch:
         self._engine, self._board, self._filter = engine, board, filters
         self._looks, self._lists = looks, lists
         self._listening = Calls("docker-events", 1)
+        self.pulse = Pulse(engine, board)
         self.listed = 0
         """How often the board was compared with the list of all containers."""
         self._looking: dict[str, _Look] = {}
@@ -64,6 +66,8 @@ class Watch:
         """Containers that were sent a signal to end. The event alone says how they ended."""
         self._well: set[str] = set()
         """Containers that are known to be healthy before their engine says so."""
+        self._unexplained: set[str] = set()
+        """Containers that a list showed as ended with 0, and that could not be inspected."""
         self._under_way: set[TaskId] = set()
         """Tasks that are being changed. The board gets the result when the change is done."""
 
@@ -92,6 +96,12 @@ class Watch:
         if await self.look_at(task_id, container["Id"]):
             return
         held = descriptions.held_of_listed(container)
+        if held is not None and held.exit is not None and held.exit.code == 0:
+            # An engine that shuts down still lists the containers that it has just stopped.
+            if held.runtime_id not in self._unexplained:
+                self._unexplained.add(held.runtime_id)
+                return
+            held = evolve(held, exit=evolve(held.exit, is_stopped=True))
         known = self._board.look(task_id)
         if known is not None and held is not None and known.runtime_id == held.runtime_id:
             held = evolve(known, state=held.state, exit=held.exit)
@@ -100,6 +110,7 @@ class Watch:
 
     async def follow(self, group: asyncio.TaskGroup) -> None:
         """Keep a stream of events open. After each interruption, list all containers."""
+        group.create_task(self.pulse.run(), name="docker pulse")
         delay_s, complained = RECONNECT_FIRST_S, False
         while True:
             try:
@@ -112,6 +123,7 @@ class Watch:
                         self._heed(events[0], group)
                 finally:
                     end(stream)
+                    self.pulse.note_restart()
             except RuntimeFailure as failure:
                 if not complained:
                     log.warning("docker events interrupted: %s", failure.message)
@@ -209,6 +221,7 @@ class Watch:
         """Note that a container was removed."""
         self._stopped.discard(held.runtime_id)
         self._well.discard(held.runtime_id)
+        self._unexplained.discard(held.runtime_id)
         self._board.drop(held.task_id)
 
     @contextlib.contextmanager

@@ -104,7 +104,7 @@ def _says(scene: Scene, host: Host) -> Iterator[Sentence]:
     yield Sentence(host.tone, (node.name, *lead), rest)
     facts = node.description
     silence = SILENCE.sub(rf"it was marked as {host.word} after \1 without an answer", node.message)
-    notes = (silence, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
+    notes = (silence, node.sickness, facts.low_disk, facts.low_volume_pool, *facts.wire.problems)
     yield from (Sentence(Tone.OK, (), as_sentence(note, view.node_ids)) for note in notes if note)
     live = (tile.task for tile in host.tiles if tile.task.is_live)
     if held := list(dict.fromkeys(task.service_name for task in live if held_by(view, task))):

@@ -19,7 +19,7 @@ from meshswarm.api.dashboard.models.words import (
     listed,
 )
 from meshswarm.errors import NO_QUORUM
-from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
 from meshswarm.reports.wording import state_in_words
 
 MAX_IN_RAIL = 8
@@ -82,7 +82,7 @@ def _state(quorum: Quorum, node: Node, *, has_tasks: bool) -> tuple[Tone, str]:
     if quorum.is_lost and node.name in quorum.unreached:
         return Tone.DOWN, "unreachable"  # without a leader, nobody marks it as down
     if (announced := state_in_words(node)) != node.state.value:
-        return Tone.MOVE, announced
+        return Tone.WARN if announced == SICK else Tone.MOVE, announced
     if node.state in _STATES:
         return _STATES[node.state]
     if node.description.low_disk:
@@ -118,7 +118,7 @@ def about_quorum(quorum: Quorum) -> list[Sentence]:
     """Return the answer of every page while there is no leader, and the line below it."""
     if quorum.leader is not None:
         return []
-    stays = "Running tasks go on."
+    stays = "Running tasks go on, except those that have lost their standby too."
     waits = "Nothing can be changed or replaced"
     old = f"Below is what {quorum.me} knew last."
     if not quorum.is_lost:
@@ -144,10 +144,10 @@ def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
         lead = (*_links(down), " went ", Stress("down"), " ", since, " ago.")
         rest = " ".join(filter(None, (fate_of_tasks(down), _margin(quorum, down))))
         found.append(Sentence(Tone.WARN, lead, rest))
-    for word in ("silent", "unstable", "low on disk", OVERLOADED):
+    for word in (SICK, "silent", "unstable", "low on disk", OVERLOADED):
         if some := [host for host in hosts if host.word == word]:
             verb = " is " if len(some) == 1 else " are "
-            rest = OVERLOAD if word == OVERLOADED else ""
+            rest = {OVERLOADED: OVERLOAD, SICK: as_sentence(some[0].node.sickness)}.get(word, "")
             found.append(Sentence(Tone.WARN, (*_links(some), verb, Stress(word), "."), rest))
     return found
 

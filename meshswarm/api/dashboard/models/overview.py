@@ -33,6 +33,7 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
+from meshswarm.control.explain.losses import LOSS_ALERT_MS, loss_sentence, recent_losses
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.nodes.mass_outage import tell_mass_outage
 from meshswarm.model.alert import ON_HOLD
@@ -41,6 +42,7 @@ from meshswarm.model.task import Reason
 from meshswarm.reports import git
 from meshswarm.reports.event_history import Event
 from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.view import View
 
 MANY = 40
@@ -131,7 +133,8 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
     jobs = [job for job in jobs if chosen.matches(job.spec.stack, job.spec.name)]
     memory = sorted((host.memory for host in hosts if host.memory is not None), reverse=True)
     return Overview(
-        says=about_quorum(scene.quorum) or [*answer(scene, hosts), *_about_backups(survey)],
+        says=about_quorum(scene.quorum)
+        or [*_about_losses(survey), *answer(scene, hosts), *_about_backups(survey)],
         is_empty=not survey.listed and not survey.view.jobs,
         chosen=chosen,
         counts=[(one, counts[one]) for one in Condition if counts[one] or one == chosen.show],
@@ -206,6 +209,18 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         verb = " is changing." if len(changing) == 1 else " are changing."
         found.append(Sentence(Tone.MOVE, (*names, verb)))
     return found
+
+
+def _about_losses(survey: Survey) -> list[Sentence]:
+    """Return a sentence on a takeover that has just lost writes, unless a person must act first."""
+    view, now_ms = survey.view, survey.at_ms
+    if any(state.outage for state in survey.listed):
+        return []
+    return [
+        Sentence(Tone.WARN, (f"{loss_sentence(view, row, now_ms)}.",))
+        for row in sorted_sets(view)
+        if any(now_ms < one.at_ms + LOSS_ALERT_MS for one in recent_losses(row, now_ms))
+    ][:1]
 
 
 def _about_jobs(survey: Survey) -> list[Sentence]:

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import findings
+from meshswarm.control.explain.sick_nodes import sick_sentence
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import needs_nothing
 from meshswarm.control.nodes.mass_outage import is_held
@@ -21,11 +22,12 @@ from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.entry.routing import route, sources_of, wanted_names
 from meshswarm.features.alerts.decide.git import git_troubles
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import Alert, AlertKind, alert_key
 from meshswarm.model.disk_use import DISK_LOW
 from meshswarm.model.entry import ENTRY, Certificate
 from meshswarm.model.job import Run, RunPhase
-from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
@@ -149,6 +151,10 @@ def _of_node(view: View, node: Node, now_ms: int) -> Iterator[Alert]:
     if is_silent and not is_emptied:
         message = f"node {name} is lost: {node.message or 'it does not answer'}"
         yield _alert(AlertKind.NODE_LOST, name, message, node.since_ms)
+    elif node.sickness and not is_emptied and not node.suffers(AilmentKind.STOPPING):
+        since_ms = max((one.at_ms for one in node.events if one.event == SICK), default=now_ms)
+        alert = _alert(AlertKind.NODE_LOST, name, f"node {sick_sentence(node)}", since_ms)
+        yield evolve(alert, occurrence=SICK)
     elif node.state is not NodeState.READY:
         yield from _stored(view, AlertKind.NODE_LOST, name)
     if is_silent:
@@ -173,7 +179,8 @@ def _of_sets(view: View, now_ms: int) -> Iterator[Alert]:
         if one.alert is not None:
             alert = _alert(one.alert, one.volume, str(one), one.since_ms or now_ms)
             is_event = one.alert in (AlertKind.WRITES_LOST, AlertKind.TAKEOVER_WAITS)
-            yield evolve(alert, occurrence=f"{one.since_ms} {one.command}" if is_event else "")
+            news = one.text.partition(";")[0] if one.is_loss else one.command
+            yield evolve(alert, occurrence=f"{one.since_ms} {news}" if is_event else "")
 
 
 def _of_outages(view: View) -> Iterator[Alert]:

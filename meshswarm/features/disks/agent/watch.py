@@ -15,6 +15,7 @@ from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import Records
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD, images_of
 from meshswarm.model.node import NodeDescription
 
@@ -33,6 +34,9 @@ PAUSE_S = 1.0
 MAX_IMAGES = 500
 """How many names and digests of images a low node reports. Those of its tasks come first."""
 
+FAULT_LOOK_S, FAULT_LOOKS = 2.0, 3
+"""A disk is an ailment once this many looks in a row have found it full, read-only or silent."""
+
 
 class DiskWatch:
     """Measures the disks for each description of the node, and after events that concern them."""
@@ -46,6 +50,7 @@ class DiskWatch:
         self._calls = Calls("docker-disks", 1)
         self._images: tuple[str, ...] = ()
         self._low = ""
+        self.ailment: Ailment | None = None
 
     def serve(self, endpoint: Endpoint, runtime: Runtime, host: str, me: AgentIdentity) -> None:
         """Watch the disk of the Docker runtime too, and answer requests about its storage."""
@@ -73,6 +78,21 @@ class DiskWatch:
         finally:
             if self._storage is not None:
                 self._storage.close()
+
+    async def keep_examining(self) -> None:
+        """Keep `ailment` current, until cancelled."""
+        looks = 0
+        while True:
+            await asyncio.sleep(FAULT_LOOK_S)
+            try:
+                async with asyncio.timeout(LOOK_S):
+                    fault = await self._space.fault()
+            except TimeoutError:
+                fault = "its disk does not answer"
+            looks = looks + 1 if fault else 0
+            self.ailment = Ailment(AilmentKind.DISK, fault) if looks >= FAULT_LOOKS else None
+            if self._space.low != self._low:
+                self._space.outdated.set()
 
     async def described(self, facts: NodeDescription) -> NodeDescription:
         """Return the description with the state of the disks."""

@@ -51,6 +51,8 @@ def obstacle_of(node: Node) -> str:
         return "it is down"
     if node.is_shutting_down:
         return "it shuts down"
+    if node.is_sick:
+        return "it is sick"
     if node.availability is Availability.DRAIN:
         return DRAINED
     return node.description.floating.obstacle if node.description.floating else ""

@@ -48,6 +48,7 @@ class Duty:
     entry_port: int = 0
     """The entry's port for HTTP; 0 while the entry is disabled."""
     is_drained: bool = False
+    is_sick: bool = False
     is_named: bool = False
     """Whether the leader's command has led the clients to this node."""
 
@@ -73,6 +74,7 @@ def duty_of(routes: Routes, node_id: NodeId) -> Duty | None:
         peers=tuple(sorted({one.wire.address for one in others})),
         entry_port=next((one.published for one in ports if one.target == PORTS["http"]), 0),
         is_drained=me.is_drained,
+        is_sick=me.is_sick,
         is_named=route.holder == me.id,
     )
 

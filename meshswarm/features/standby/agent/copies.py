@@ -68,6 +68,8 @@ class Copies:
         self._me, self._pool, self._reach, self._promises = me, pool, reach, promises
         self._boot_ms = boot_ms
         self._copies: dict[str, _Copy] = {}
+        self.hears_host: Callable[[NodeId], bool] = lambda node_id: False
+        """Returns whether a node's host answers, whatever the node itself does."""
 
     def _copy(self, row: VolumeSet) -> _Copy:
         if row.id not in self._copies or self._copies[row.id].revision != row.revision:
@@ -178,7 +180,12 @@ class Copies:
         state = decide.state_of(row, have, lag_ms)
         if copy.fresh_ms is None and state is CopyState.WHOLE is not known.state:
             state = CopyState.BEHIND  # nobody knows how old the copy is
-        obstacle = copy.obstacle or (copy.unanswered if lag_ms > decide.BEHIND_MS else "")
+        doubt = copy.unanswered if lag_ms > decide.UNANSWERED_MS else ""
+        if (low := self._pool.facts.low_space) and state is not CopyState.COPYING:
+            doubt = f"it may lack the room to run, since {low}"
+        if doubt and state is CopyState.WHOLE:
+            state = CopyState.BEHIND
+        obstacle = copy.obstacle or doubt
         report = ReportStandby(
             id=row.id, node_id=self._me, revision=row.revision, state=state, obstacle=obstacle
         )
@@ -197,11 +204,21 @@ class Copies:
         """Return the snapshot with which this node can take over now; "" if it cannot."""
         takeover = row.takeover
         if row.is_lost:
-            return "" if self._promises.binding_ms(row.id) else decide.newest_copy(row, have)
+            return "" if self._awaits_owner(row) else decide.newest_copy(row, have)
         if takeover is None or takeover.kind is not TakeoverKind.PLANNED:
             return ""
         needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""
+
+    def _awaits_owner(self, row: VolumeSet) -> bool:
+        """Return whether the owner may still serve, or is about to return with all writes."""
+        promises = self._promises
+        if row.takeover is None or promises.binding_ms(row.id):
+            return True
+        if row.is_seized:
+            return not row.takeover.is_stopped
+        is_expected = row.owner in promises.supervised and self.hears_host(row.owner)
+        return is_expected and promises.silent_ms(row.id) < decide.FROZEN_MS
 
 
 async def _pieces(chunks: AsyncIterator[Chunk], copy: _Copy) -> AsyncIterator[bytes]:

@@ -53,6 +53,11 @@ class OverlayDatagrams:
             log.warning("cannot read the peers of the volume sets: %s", error)
         self._know(self._saved)
 
+    @property
+    def has_peers(self) -> bool:
+        """Return whether this node exchanges promises with any other."""
+        return bool(self._address and self._ways)
+
     def take(self, sets: Sequence[SetAssignment]) -> None:
         """Note the nodes of all sets that concern this node."""
         peers = sorted({peer for one in sets for peer in one.peers}, key=lambda p: p.public_key)

@@ -5,21 +5,28 @@ tasks does so at once.
 """
 
 import asyncio
+import errno
 import logging
+import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+
+from attrs import evolve
 
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.saved.last_contact import ContactFile
 from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.standby import decide
+from meshswarm.features.standby.agent.btrfs.system import opened
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
+from meshswarm.features.standby.agent.deputy import Charge
 from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Pool
-from meshswarm.features.standby.agent.promises import Datagrams, Promises
+from meshswarm.features.standby.agent.promises import BINDING_MS, Datagrams, Promises
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
@@ -29,7 +36,13 @@ from meshswarm.model.registry import NeededImage
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.assignments import SetAssignment
-from meshswarm.store.topics.volume_sets import ReportDropped, ReportOwner, SetReport
+from meshswarm.store.topics.volume_sets import (
+    ReportDropped,
+    ReportFenced,
+    ReportLastWrite,
+    ReportOwner,
+    SetReport,
+)
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +70,13 @@ class SetKeeper:
     """The agent's part for volume sets. `fetch` gets an image onto this node."""
 
     def __init__(
-        self, agent: Agent, pool: Pool, datagrams: Datagrams | None, fetch: Fetch | None = None
+        self,
+        agent: Agent,
+        pool: Pool,
+        datagrams: Datagrams | None,
+        fetch: Fetch | None = None,
+        *,
+        is_supervised: bool = False,
     ) -> None:
         me, host = agent.identity.node_id, agent.host
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
@@ -70,12 +89,18 @@ class SetKeeper:
         """Is called with the sets that a manager sends."""
         self._images: tuple[NeededImage, ...] = ()
         self._news, self._new_images = asyncio.Event(), asyncio.Event()
+        self._seizures = asyncio.Event()
         self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         incarnation = agent.identity.incarnation
         self._promises = Promises(me, incarnation, lambda: self._saved, host.boot_ms, datagrams)
         self._promises.renewed_ms |= self._renewed_earlier()
+        self._promises.is_supervised = is_supervised
+        self._promises.is_vital = lambda: agent.session.is_vital
+        self._pool = pool
         self._owner = Owner(me, pool, lambda: self._saved, host.wall_ms)
         self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
+        if agent.traffic is not None:
+            self._copies.hears_host = agent.traffic.hears
         serve_call(agent.endpoint, POLL, self._owner.answer_poll)
         serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
@@ -86,6 +111,7 @@ class SetKeeper:
         """Note all sets that concern this node, as a manager has sent them."""
         self._latest = {one.row.id: one.row for one in sets}
         self._news.set()
+        self._seizures.set()
         self.on_sets(sets)
         images = tuple(dict.fromkeys(image for one in sets for image in one.images))
         if images != self._images:
@@ -106,12 +132,36 @@ class SetKeeper:
         renewed_ms = self._promises.renewed_ms.get(set_id)
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
 
+    def is_given_up(self, set_id: str) -> bool:
+        """Return whether the set is being taken from this node, so that no lease is renewed."""
+        row = self._latest.get(set_id)
+        return row is not None and row.is_seized
+
+    def has_any(self) -> bool:
+        """Return whether this node owns a set, or is a standby."""
+        return bool(self._latest)
+
+    def owns_any(self) -> bool:
+        """Return whether this node owns a set that has a standby."""
+        return any(row.owner == self._me and row.standbys for row in self._latest.values())
+
+    def charge(self) -> Charge:
+        """Return what a deputy needs to stand in for this node."""
+        renewals = self._agent.supervisor.renewals
+        return Charge(
+            node_id=self._me,
+            incarnation=self._agent.identity.incarnation,
+            rows=dict(self._saved),
+            tasks=renewals.of_sets() if renewals else {},
+        )
+
     async def run(self) -> None:
         """Work until cancelled."""
         running: dict[Hashable, tuple[object, asyncio.Task[None]]] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_asking(), name="promises")
             group.create_task(self._keep_images(), name="images of standbys")
+            group.create_task(self._keep_giving_up(), name="seized sets")
             if self._latest:
                 self._news.set()
             while True:
@@ -179,16 +229,25 @@ class SetKeeper:
         if self._me in row.dropped or row.owner != self._me:
             self._owner.forget(row.id)
         if row.standby(self._me) is not None:
-            return await self._copies.work(row)
+            return await self._copies.work(row) or await self._last_write(row)
         self._copies.forget(row.id)
         if self._me in row.dropped:
             await self._copies.drop(row)
-            return ReportDropped(id=row.id, node_id=self._me)
+            return await self._last_write(row) or ReportDropped(id=row.id, node_id=self._me)
         was_prepared = self._owner.prepared.get(row.id) == row.revision
         report = await self._owner.work(row)
         if not was_prepared:
             self._agent.supervisor.look_at_leased()
         return report
+
+    async def _last_write(self, row: VolumeSet) -> ReportLastWrite | None:
+        """Return the report that corrects the loss of a takeover from this node, if one is due."""
+        for epoch in decide.unmeasured(row, self._me):
+            if (aside := await self._pool.aside(row.id, epoch)) is not None:
+                return ReportLastWrite(
+                    id=row.id, node_id=self._me, epoch=epoch, written_ms=aside.written_ms
+                )
+        return None
 
     def _obstacle(self, row: VolumeSet, error: MeshswarmError) -> ReportOwner | None:
         if row.owner != self._me or row.is_ended or row.obstacle.startswith(error.message[:40]):
@@ -227,6 +286,32 @@ class SetKeeper:
             await asyncio.sleep(ASK_S)
             if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > UNVOUCHED_MS:
                 await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
+
+    async def _keep_giving_up(self) -> None:
+        """Cut off the tasks of seized sets, and report that a lease later. This needs no disk."""
+        while True:
+            await self._seizures.wait()
+            self._seizures.clear()
+            if not (reports := self._unfenced()):
+                continue
+            renewals = self._agent.supervisor.renewals
+            is_cut = renewals is not None and await renewals.renew()
+            cut_ms = self._boot_ms()
+            await asyncio.sleep(BINDING_MS / 1_000)
+            while reports := [one for one in reports if one in self._unfenced()]:
+                for one in reports:
+                    await self._propose(evolve(one, cut_ago_ms=(self._boot_ms() - cut_ms) * is_cut))
+                await asyncio.sleep(ASK_S)
+
+    def _unfenced(self) -> list[ReportFenced]:
+        return [
+            ReportFenced(id=row.id, node_id=self._me, takeover=row.takeover.number)
+            for _, row in sorted(self._latest.items())
+            if row.owner == self._me
+            and row.is_seized
+            and row.takeover
+            and not row.takeover.is_stopped
+        ]
 
     async def _keep_images(self) -> None:
         """Have the images of the tasks that may start here, so that a takeover pulls nothing."""
@@ -272,7 +357,16 @@ class SetKeeper:
 
     def _save(self, rows: Mapping[str, VolumeSet]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_file(self._folder / "sets", codec.encode(list(rows.values()), list[VolumeSet]))
+        try:
+            replace_file(self._folder / "sets", codec.encode(list(rows.values()), list[VolumeSet]))
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            # A full disk must not keep the sets here. Without a file, the next process waits for a
+            # manager, and so cannot act on outdated rows either.
+            (self._folder / "sets").unlink(missing_ok=True)
+            with opened(self._folder) as folder:
+                os.fsync(folder)
         for path in self._folder.glob("*.renewed"):
             if path.stem not in rows:
                 path.unlink()

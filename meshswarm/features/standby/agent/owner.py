@@ -12,7 +12,14 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.standby_messages import Holding, Listing, Poll, SendOrder
-from meshswarm.model.volume_set import Change, TakeoverKind, VolumeSet, order_of, snapshot_name
+from meshswarm.model.volume_set import (
+    ASIDE_PREFIX,
+    Change,
+    TakeoverKind,
+    VolumeSet,
+    order_of,
+    snapshot_name,
+)
 from meshswarm.store.topics.volume_sets import ReportOwner
 
 log = logging.getLogger(__name__)
@@ -97,7 +104,8 @@ class Owner:
 
     async def _begin(self, row: VolumeSet, found: Contents) -> None:
         """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
-        if row.started_epoch == row.epoch or (row.base and row.base not in found.snapshots):
+        has_base = row.base in ("", *found.snapshots) or row.base.startswith(ASIDE_PREFIX)
+        if row.started_epoch == row.epoch or not has_base:
             raise Conflict(
                 f"the data of {row.title} is gone from this node's volume pool",
                 hint="bring the pool back; or stop this node, so that a standby takes over",

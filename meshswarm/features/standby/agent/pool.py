@@ -6,6 +6,7 @@ from typing import Protocol
 
 from attrs import frozen
 
+from meshswarm.model.standby_messages import Aside
 from meshswarm.model.volume_set import PoolFacts
 
 
@@ -34,7 +35,10 @@ class Pool(Protocol):
         """Return the node's data of a set. This is cheap enough to be called every second."""
 
     async def begin(self, set_id: str, epoch: int, base: str | None) -> None:
-        """Create the live data, from the snapshot `base` or empty. There must be none yet."""
+        """Create the live data, from the snapshot `base` or empty. There must be none yet.
+
+        `base` may also name data that is kept aside (`ASIDE_PREFIX`), which is then aside no more.
+        """
 
     async def retire(self, set_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it.
@@ -42,6 +46,9 @@ class Pool(Protocol):
         If the node `keeps` it, the data is set aside until a user drops it. Raises `Unavailable`
         while a running container uses the data.
         """
+
+    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+        """Return the data of this epoch that is kept aside; None if there is none."""
 
     async def attach(self, set_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data.

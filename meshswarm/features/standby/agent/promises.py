@@ -49,6 +49,10 @@ class Question:
     """When the owner asked, by its boot clock."""
     epochs: Mapping[str, int]
     is_answer: bool = False
+    is_supervised: bool = False
+    """Whether the owner's host starts a new node if this one freezes or dies."""
+    is_deputy: bool = False
+    """Whether the owner's node was stopped, and has left its tasks to `deputy`."""
 
 
 class Promises:
@@ -69,6 +73,13 @@ class Promises:
         self._answered_ms: dict[tuple[str, int, NodeId], int] = {}
         self._started_ms = boot_ms()
         self._heard_ms: dict[str, int] = {}
+        self._promised_ms: dict[str, int] = {}
+        self.is_supervised = self.is_deputy = False
+        """What this node says of itself in each `Question`."""
+        self.is_vital: Callable[[], bool] = lambda: False
+        """Returns whether the cluster can decide no takeover without this node's vote."""
+        self.supervised: set[NodeId] = set()
+        """The owners that have said so."""
         if datagrams is not None:
             datagrams.on_message = self._receive
 
@@ -79,14 +90,22 @@ class Promises:
         keys = {(row.id, row.epoch, one.node_id) for row in own for one in row.standbys}
         self._answered_ms = {key: ms for key, ms in self._answered_ms.items() if key in keys}
         self._heard_ms = {key: ms for key, ms in self._heard_ms.items() if key in rows}
+        self._promised_ms = {key: ms for key, ms in self._promised_ms.items() if key in rows}
         self.renewed_ms = {key: ms for key, ms in self.renewed_ms.items() if key in rows}
         # A node gets a copy only from an owner that has saved it as a standby.
         self.renewed_ms |= {row.id: now_ms for row in own if not row.standbys}
+        self.renewed_ms |= {row.id: now_ms for row in own if self.is_vital() and not row.is_lost}
         for node_id in sorted({node_id for _, _, node_id in keys}):
             epochs = sorted((set_id, epoch) for set_id, epoch, one in keys if one == node_id)
             for at in range(0, len(epochs), SETS_AT_ONCE):
                 some = dict(epochs[at : at + SETS_AT_ONCE])
-                question = Question(incarnation=self._incarnation, asked_ms=now_ms, epochs=some)
+                question = Question(
+                    incarnation=self._incarnation,
+                    asked_ms=now_ms,
+                    epochs=some,
+                    is_supervised=self.is_supervised,
+                    is_deputy=self.is_deputy,
+                )
                 self._send(node_id, question)
 
     def heard(self, set_id: str) -> None:
@@ -121,11 +140,25 @@ class Promises:
             self._promise(sender, message, [row for row in meant if row.owner == sender])
 
     def _promise(self, owner: NodeId, question: Question, rows: list[VolumeSet]) -> None:
-        epochs = {row.id: row.epoch for row in rows if row.standby(self._me) and not row.is_lost}
+        epochs = {row.id: row.epoch for row in rows if self._may_promise(row, question)}
+        (self.supervised.add if question.is_supervised else self.supervised.discard)(owner)
         for set_id in epochs:
             self.heard(set_id)
+            self._promised_ms[set_id] = self._heard_ms[set_id]
         if epochs:
             self._send(owner, evolve(question, epochs=epochs, is_answer=True))
+
+    def _may_promise(self, row: VolumeSet, question: Question) -> bool:
+        """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover.
+
+        They get promises only while the last one of this process binds, so no offer was made.
+        """
+        if row.takeover is None or not row.is_lost:
+            return row.standby(self._me) is not None
+        is_bound = row.id in self._promised_ms and (
+            self._boot_ms() - self._promised_ms[row.id] < LEASE_MS
+        )
+        return question.is_deputy and is_bound and not (row.takeover.is_accepted or row.is_seized)
 
     def _note(self, standby: NodeId, answer: Question, rows: list[VolumeSet]) -> None:
         if answer.incarnation != self._incarnation or answer.asked_ms > self._boot_ms():

@@ -4,13 +4,17 @@
 the former owner. It needs the new owner's offer for this very takeover.
 """
 
+from typing import Any
+
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.volume_set import (
+    ASIDE_PREFIX,
     LEASE_S,
+    MAX_HISTORY,
     Offer,
     Standby,
     Switch,
@@ -30,16 +34,21 @@ from meshswarm.store.handlers.standby.volume_sets import (
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
-from meshswarm.store.lookups.volume_sets import find_set
+from meshswarm.store.lookups.volume_sets import copied_ms, find_set, way_back_of
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.topics.volume_sets import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,
+    CloseWayBack,
     MoveSet,
     NoteStopped,
+    ReportFenced,
+    ReportLastWrite,
     ReportStandby,
     RestoreSnapshot,
+    ReturnSet,
+    SeizeSet,
     SwitchOwner,
 )
 from meshswarm.store.transaction import Transaction
@@ -69,6 +78,32 @@ def accept_loss(transaction: Transaction, command: AcceptLoss) -> Effects:
     return put_set(transaction, evolve(row, takeover=evolve(takeover, is_accepted=True)))
 
 
+def seize(transaction: Transaction, command: SeizeSet) -> Effects:
+    """Begin a takeover from a sick owner, whose loss is accepted."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    cause = view.nodes[row.owner].sickness if row.owner in view.nodes else ""
+    if row.epoch != command.epoch or row.is_lost or row.is_ended or not cause:
+        raise Conflict(f"{row.title} or its node has changed meanwhile", hint="meshswarm volume ls")
+    return _begin(transaction, row, TakeoverKind.LOST, None, cause=cause, is_accepted=True)
+
+
+def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
+    """Begin the return to the data that a lost owner has kept aside."""
+    view = transaction.view
+    row = find_set(view, command.id)
+    lost = way_back_of(view, row)
+    if lost is None or lost.epoch != command.epoch or is_being_restored(view, row):
+        raise Conflict(f"{row.title} cannot return to that data now", hint="meshswarm volume ls")
+    aside = f"{ASIDE_PREFIX}{lost.epoch}"
+    return _begin(transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=aside)
+
+
+def close_way_back(transaction: Transaction, command: CloseWayBack) -> Effects:
+    """Stop offering the data that a lost owner has kept aside."""
+    return put_set(transaction, evolve(find_set(transaction.view, command.id), way_back=0))
+
+
 def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     """Begin the return to a kept snapshot."""
     view = transaction.view
@@ -95,7 +130,15 @@ def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
         is_possible = row.takeover is None and row.standby(command.target) is not None
     if not is_possible or row.is_ended or command.kind is TakeoverKind.RESTORE:
         raise Conflict(f"this takeover of {row.title} cannot begin now")
-    return _begin(transaction, row, command.kind, command.target, command.last_seen_ms)
+    return _begin(
+        transaction,
+        row,
+        command.kind,
+        command.target,
+        last_seen_ms=command.last_seen_ms,
+        cause=command.cause[:MAX_MESSAGE],
+        unheard_ms=command.unheard_ms,
+    )
 
 
 def _begin(
@@ -103,16 +146,14 @@ def _begin(
     row: VolumeSet,
     kind: TakeoverKind,
     target: NodeId | None,
-    last_seen_ms: int = 0,
-    snapshot: str = "",
+    **details: Any,
 ) -> Effects:
     takeover = Takeover(
         number=row.takeovers + 1,
         kind=kind,
         target=target,
         began_ms=transaction.view.clock_ms,
-        last_seen_ms=last_seen_ms,
-        snapshot=snapshot,
+        **details,
     )
     row = evolve(_with_takeover(row, takeover), takeovers=takeover.number, failure="")
     return put_set(transaction, row)
@@ -127,6 +168,34 @@ def note_stopped(transaction: Transaction, command: NoteStopped) -> Effects:
     """Let the owner take the last snapshot."""
     row, takeover = _under_way(transaction.view, command.id, command.takeover)
     return put_set(transaction, evolve(row, takeover=evolve(takeover, is_stopped=True)))
+
+
+def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
+    """Let the standbys make their offers to take over from a sick owner."""
+    view = transaction.view
+    row, takeover = _under_way(view, command.id, command.takeover)
+    if row.owner != command.node_id or not row.is_seized or takeover.is_stopped:
+        raise Conflict(f"this report on {row.title} is outdated")
+    takeover = evolve(takeover, is_stopped=True, last_seen_ms=view.clock_ms - command.cut_ago_ms)
+    return put_set(transaction, evolve(row, takeover=takeover))
+
+
+def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Effects:
+    """Correct the loss of a takeover. It never grows, since the first figure was an upper bound."""
+    row = find_set(transaction.view, command.id)
+
+    def corrected(one: Switch) -> Switch:
+        if (one.epoch, one.source) != (command.epoch, command.node_id):
+            return one
+        figures = [] if one.lost_ms is None else [one.lost_ms]
+        if one.copied_ms and command.written_ms is not None:
+            figures.append(max(0, command.written_ms - one.copied_ms))
+        return evolve(one, lost_ms=min(figures, default=None), is_measured=True)
+
+    if not row.history:
+        raise Conflict(f"this report on {row.title} is outdated")
+    *earlier, last = map(corrected, row.history)
+    return put_set(transaction, evolve(row, earlier_switches=tuple(earlier), last_switch=last))
 
 
 def cancel(transaction: Transaction, command: CancelTakeover) -> Effects:
@@ -166,7 +235,7 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return None
     if takeover.kind is not TakeoverKind.LOST:
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
-    if not row.can_start_from(snapshot):
+    if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
     if command.age_ms is None:
         return Offer(snapshot=snapshot)
@@ -175,7 +244,7 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
     if owner is not None and owner.restart_ms and not owner.is_shutting_down:
         # Its node has ended on purpose, and has left the tasks running with a longer lease.
         lived_until_ms += owner.restart_ms + round(1_000 * LEASE_S)
-    lacks_ms = lived_until_ms - (view.clock_ms - command.age_ms)
+    lacks_ms = lived_until_ms + takeover.unheard_ms - (view.clock_ms - command.age_ms)
     return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
 
 
@@ -203,7 +272,10 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
             lost_ms=offer.lacks_ms,
         ),
     )
-    message = f"node {name_of(view, source)} is down, and {name_of(view, target)} has taken over"
+    if command.keeps_history:
+        after = _on_record(view, row, after)
+    state = "sick" if takeover.cause else "down"
+    message = f"node {name_of(view, source)} is {state}, and {name_of(view, target)} has taken over"
     for task in tasks_using(view, source, row.volumes):
         lose_task(transaction, LoseTask(task_id=task.id, message=message))
     if source != target:
@@ -211,11 +283,35 @@ def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
     return put_set(transaction, after)
 
 
+def _on_record(view: View, before: VolumeSet, after: VolumeSet) -> VolumeSet:
+    """Return the row after a switch with the history of its takeovers."""
+    assert before.takeover is not None
+    assert after.last_switch is not None
+    last = evolve(
+        after.last_switch,
+        epoch=before.epoch,
+        source_name=name_of(view, before.owner),
+        cause=before.takeover.cause,
+        copied_ms=copied_ms(before, after.base),
+    )
+    earlier = list(before.history)
+    if len(earlier) >= MAX_HISTORY:
+        earlier.remove(next((one for one in earlier if one.lost_ms == 0), earlier[0]))
+    ways_back = {TakeoverKind.LOST: before.epoch, TakeoverKind.PLANNED: before.way_back}
+    return evolve(
+        after,
+        last_switch=last,
+        earlier_switches=tuple(earlier),
+        way_back=ways_back.get(last.kind, 0),
+        dropped=tuple(one for one in after.dropped if one != after.owner),
+    )
+
+
 def _offer_of(view: View, row: VolumeSet, takeover: Takeover, target: NodeId) -> Offer:
     """Return the snapshot with which the target begins. Raises `Conflict` if it may not."""
     if takeover.kind is not TakeoverKind.LOST and tasks_using(view, row.owner, row.volumes):
         raise Conflict(f"tasks still use {row.title}")
-    if takeover.kind is TakeoverKind.RESTORE and target == row.owner:
+    if takeover.kind is TakeoverKind.RESTORE and target == takeover.target:
         return Offer(snapshot=takeover.snapshot, lacks_ms=0)
     standby = row.standby(target)
     if standby is None or standby.offer is None or takeover.target not in (None, target):

@@ -116,6 +116,7 @@ def _changed(view: View, row: VolumeSet, changes: Mapping[str, Change]) -> Volum
         changes=dict(sorted({**row.changes, **changes}.items())),
         changed_at=view.index,
         base="",
+        way_back=0,
     )
 
 

@@ -11,14 +11,17 @@ from typing import Any
 KEPT_EVENTS = 256
 """How many events an engine remembers until it is restarted (moby, daemon/events)."""
 
+JUST_NOW_S = 30.0
+
 _ENDING = {signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM}
 
 
-def was_stopped(events: Iterable[Any], container: str, stop_signal: str) -> bool:
+def was_stopped(events: Iterable[Any], container: str, stop_signal: str, ago_s: float = 0) -> bool:
     """Return whether the container was stopped from outside, given all events of its engine.
 
     If the engine was restarted and has forgotten the end, the container was stopped with it. If
-    newer events have replaced the end, the container counts as ended by itself.
+    newer events have replaced the end, only a container that has ended just now (`ago_s`) counts as
+    ended by itself: a busy engine forgets within seconds.
     """
     known = list(events)
     ending = {str(int(number)) for number in _ENDING} | {_number_of(stop_signal)}
@@ -29,10 +32,11 @@ def was_stopped(events: Iterable[Any], container: str, stop_signal: str) -> bool
     ]
     if not any(action == "die" for action, _ in actions):
         # An engine that still knows the start was not restarted since.
-        return not any(action == "start" for action, _ in actions) and len(known) < KEPT_EVENTS
+        is_busy = len(known) >= KEPT_EVENTS and ago_s < JUST_NOW_S
+        return not any(action == "start" for action, _ in actions) and not is_busy
     last_start = max((n for n, (action, _) in enumerate(actions) if action == "start"), default=-1)
     return any(
-        action == "kill" and attributes.get("signal") in ending
+        action == "stop" or (action == "kill" and attributes.get("signal") in ending)
         for action, attributes in actions[last_start + 1 :]
     )
 

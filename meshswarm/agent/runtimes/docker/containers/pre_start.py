@@ -136,7 +136,7 @@ class PreStart:
         now = self._board.look(held.task_id)
         if now is None or now.state is not HeldState.CREATED:
             return held
-        return self._board.put(evolve(now, before_start=message))
+        return self._board.put(evolve(now, before_start=message, step_id=""))
 
     async def _finish(self, held: Held, number: int, what: str) -> None:
         """Start the container if it is new, and wait for its end.
@@ -160,7 +160,11 @@ class PreStart:
         if not found:
             raise RuntimeFailure(Reason.START_FAILED, f"the container of {what} is gone")
         state = found["State"]
+        if (now := self._board.look(held.task_id)) is not None and now.state is HeldState.CREATED:
+            self._board.put(evolve(now, step_id=found["Id"]))
         if state["Status"] == "created":
+            if self._board.before_step is not None:
+                await self._board.before_step(held.task_id)
             await self._changes.run(self._engine.start, found["Id"])
             return False
         if state["Status"] not in ("exited", "dead"):

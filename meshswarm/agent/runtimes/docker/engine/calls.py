@@ -12,6 +12,7 @@ from docker import errors
 from docker.types import CancellableStream
 from docker.utils import decode_json_header, version_lt
 
+from meshswarm.agent.init_system import host_shuts_down
 from meshswarm.agent.runtimes.docker.containers.own_exits import was_stopped
 from meshswarm.agent.runtimes.docker.containers.spec import archive_of
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login
@@ -19,6 +20,7 @@ from meshswarm.agent.runtimes.docker.engine.clients import Made
 from meshswarm.agent.runtimes.docker.engine.connection import QUESTION_S, EngineConnection
 from meshswarm.agent.runtimes.docker.engine.descriptions import (
     held_of,
+    instant_ms,
     is_for_platform,
     oci_platform,
 )
@@ -30,6 +32,7 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure, Stats
 from meshswarm.agent.task_record import Held
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.task import Reason
+from meshswarm.pacing.wall_clock import now_ms
 
 PLATFORM_SINCE = "1.41"
 """The first API version that creates containers for a platform, not only pulls images for one."""
@@ -77,20 +80,24 @@ class Engine(EngineConnection):
         """Return the state of a container; None if it is gone or not ours."""
         found = self.inspect(container)
         held = held_of(found) if found else None
-        if held is None or held.exit is None:
+        if found is None or held is None or held.exit is None:
             return held
         if held.exit.code != 0 and container in self._signalled:
             return held
-        return evolve(held, exit=evolve(held.exit, is_stopped=self._was_stopped(held)))
+        ended_ms = instant_ms(found["State"].get("FinishedAt", ""))
+        is_stopped = self._was_stopped(held, (now_ms() - ended_ms) / 1_000 if ended_ms else 0)
+        # At a shutdown, systemd signals the containers itself, so the engine has no event of that.
+        is_stopped = is_stopped or (held.exit.code == 0 and host_shuts_down())
+        return evolve(held, exit=evolve(held.exit, is_stopped=is_stopped))
 
-    def _was_stopped(self, held: Held) -> bool:
+    def _was_stopped(self, held: Held, ago_s: float) -> bool:
         """Return whether a container that ended was stopped from outside."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             # The SDK's types only allow whole seconds, and the container may have ended more
             # recently.
             past: Any = {"since": "1", "until": f"{time.time_ns() / 1e9:.6f}"}
             events = client.events(decode=True, **past)
-            return was_stopped(events, held.runtime_id, held.stop_signal)
+            return was_stopped(events, held.runtime_id, held.stop_signal, ago_s)
 
     def create(self, name: str, config: Json, platform: str | None) -> Made | None:
         """Create a container; return None if the name is taken."""

@@ -45,6 +45,8 @@ class Traits:
     """The warnings that the engine reports of itself, as `docker info` prints them."""
     root_dir: str = ""
     """The folder with the engine's data."""
+    restores_live: bool = False
+    """Whether containers outlive the engine (`live-restore`)."""
 
 
 def has_containerd_store(info: Mapping[str, Any]) -> bool:
@@ -65,6 +67,7 @@ def traits_of(info: Mapping[str, Any], api_version: str) -> Traits:
         knows_start_interval=not version_lt(api_version, START_INTERVAL_SINCE),
         warnings=tuple(str(text) for text in info.get("Warnings") or ()),
         root_dir=str(info.get("DockerRootDir", "")),
+        restores_live=bool(info.get("LiveRestoreEnabled")),
     )
 
 

@@ -47,6 +47,16 @@ class EngineConnection:
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             return str(client.version(api_version=False)["Version"])
 
+    def ping(self) -> None:
+        """Ask the engine the cheapest of all questions."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            client.ping()
+
+    @property
+    def restores_live(self) -> bool:
+        """Return whether the engine had `live-restore` when it was last connected."""
+        return self._traits.restores_live
+
     def traits(self) -> Traits:
         """Return the engine's abilities."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE):

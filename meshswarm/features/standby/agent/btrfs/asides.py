@@ -1,15 +1,14 @@
 """Let clients list, read and remove the data that this node has set aside."""
 
 import asyncio
-import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from pathlib import Path
 
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
+from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
@@ -17,8 +16,6 @@ from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.standby_messages import ASIDES, READ_ASIDE, REMOVE_ASIDE, Aside, AsideOrder
 
 MAX_LISTED = 1_000
-
-_ID = re.compile(r"(.+)\.([0-9]+)\.([0-9]+)")
 
 
 class Asides:
@@ -36,7 +33,7 @@ class Asides:
     async def listed(self, request: Request) -> Reply:
         """Answer with the asides, the newest first."""
         async with self._pool.used():
-            found = await asyncio.to_thread(_asides_in, self._folder)
+            found = await asyncio.to_thread(asides_in, self._folder)
         return Reply(codec.unstructure(found[:MAX_LISTED], list[Aside]))
 
     async def read(self, request: Request) -> AsyncIterator[Chunk]:
@@ -69,20 +66,5 @@ class Asides:
         return Reply()
 
     async def _find(self, order: AsideOrder) -> Aside | None:
-        found = await asyncio.to_thread(_asides_in, self._folder)
+        found = await asyncio.to_thread(asides_in, self._folder)
         return next((one for one in found if one.id == order.id), None)
-
-
-def _asides_in(folder: Path) -> list[Aside]:
-    found = [
-        Aside(
-            id=parts[0],
-            set_id=parts[1],
-            epoch=int(parts[2]),
-            volumes=tuple(names_in(folder / parts[0] / "volumes")),
-            at_ms=int(parts[3]),
-        )
-        for parts in map(_ID.fullmatch, names_in(folder))
-        if parts
-    ]
-    return sorted(found, key=lambda one: -one.at_ms)

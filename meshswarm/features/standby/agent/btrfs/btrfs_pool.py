@@ -23,17 +23,21 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
+from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
+from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
     Require,
     is_of_set,
     taken,
 )
+from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
 from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.decide import room_to_run
 from meshswarm.formats.wording import size
-from meshswarm.model.volume_set import PoolFacts
+from meshswarm.model.standby_messages import Aside
+from meshswarm.model.volume_set import ASIDE_PREFIX, PoolFacts
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +87,9 @@ class BtrfsPool:
         self._storage = Storage(settings, me, lambda: self._do(self._engine.pid))
         self.root, self._where = self._storage.root, f"the volume pool of {me.name}"
         self.facts = PoolFacts()
+        self.health = PoolHealth()
+        self.sees_containers: Callable[[], bool] = lambda: False
+        """Returns whether the engine is silent, while the processes of containers can be seen."""
         self._engine_obstacle: str | None = None
         self._is_open, self._users = asyncio.Event(), 0
         self._storage_lock = asyncio.Lock()
@@ -169,11 +176,13 @@ class BtrfsPool:
         storage = self._storage
         async with self._storage_lock:
             await storage.grow(more_bytes)
-        if storage.free_bytes < storage.low_bytes:
+        self.health.note(storage.free_bytes, storage.low_bytes, is_read_only=storage.is_read_only)
+        least_bytes = max(storage.low_bytes, room_to_run(storage.used_bytes))
+        if storage.free_bytes < least_bytes and not storage.is_read_only:
             self._low_until_s = time.monotonic() + LOW_S
         is_low = time.monotonic() < self._low_until_s
         if is_low != bool(self.facts.low_space):
-            low = f"the volume pool in {self.root.parent} has only {size(storage.free_bytes)} free"
+            low = f"the volume pool in {self.root.parent} fell below {size(least_bytes)} free"
             self.facts = evolve(self.facts, low_space=low if is_low else "")
             self._on_facts()
 
@@ -191,6 +200,7 @@ class BtrfsPool:
                     self._is_open.clear()
                     if await self._do(self._survey) == (True, []):
                         await self._storage.remove()
+                        self.health.note(0, 0, is_read_only=False)
                         self.facts, self._low_until_s = evolve(self.facts, low_space=""), 0.0
                         self._on_facts()
 
@@ -244,11 +254,24 @@ class BtrfsPool:
             new = folder / "new"
             await self.discard(new)
             await self._do(lambda: folder.mkdir(exist_ok=True))
-            if base is None:
-                await system.run("btrfs", "subvolume", "create", new)
-            else:
-                await system.run("btrfs", "subvolume", "snapshot", self._data(set_id, base), new)
+            source = await self._source(set_id, base) if base else None
+            making = ("snapshot", source) if source else ("create",)
+            await system.run("btrfs", "subvolume", *making, new)
             await self._do(_make_live, new, epoch)
+            if source and source.parent.name == "asides":  # or it would keep all its old blocks
+                await self.discard(source)
+
+    async def _source(self, set_id: str, base: str) -> Path:
+        if not base.startswith(ASIDE_PREFIX):
+            return self._data(set_id, base)
+        if (aside := await self.aside(set_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+            raise Conflict("the data that was kept aside is gone", hint="meshswarm volume aside ls")
+        return self.root / "asides" / aside.id
+
+    async def aside(self, set_id: str, epoch: int) -> Aside | None:
+        """Return the data of this epoch that is kept aside; None if there is none."""
+        async with self.used():
+            return await self._do(aside_of, self.root / "asides", set_id, epoch)
 
     async def retire(self, set_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it."""
@@ -302,9 +325,10 @@ class BtrfsPool:
 
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
+        check = check_unmounted if self.sees_containers() else self._engine.check_unused
         with translated(self._where):
             for name in volumes:
-                await self._do(self._engine.check_unused, name)
+                await self._do(check, name)
 
     # --- snapshots --------------------------------------------------------------------------------
 
@@ -321,7 +345,8 @@ class BtrfsPool:
         if not snapshots:
             return set()
         async with self.used():
-            return await self._do(compare)
+            with self.health.calling():
+                return await self._do(compare)
 
     async def snapshot(self, set_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""

@@ -5,6 +5,7 @@ import struct
 from collections.abc import Mapping
 from pathlib import Path
 
+from meshswarm.agent.fence.processes import mounted_by_containers
 from meshswarm.agent.runtimes.docker.containers.spec import PREFIX
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 from meshswarm.errors import Conflict, Unavailable
@@ -66,3 +67,9 @@ class PoolEngine(VolumeEngine):
         self.drop_volume(name)
         if self.volume(name) is not None:
             raise Unavailable(f"{name} is still in use")
+
+
+def check_unmounted(name: str) -> None:
+    """Raise `Unavailable` if a container mounts this volume of a set. This needs no engine."""
+    if any(f"/live/volumes/{name}/" in f"{one}/" for one in mounted_by_containers()):
+        raise Unavailable(f"a container still runs with {name}")

@@ -66,6 +66,7 @@ class Storage:
         self._is_blank = False
         self.free_bytes = self.low_bytes = 0
         """The room at the last measurement, with possible growth; and how little of it is low."""
+        self.used_bytes, self.is_read_only = 0, False
 
     async def obstacle(self) -> str:
         """Return why this host cannot have a pool, and what helps; "" if it can."""
@@ -215,6 +216,10 @@ class Storage:
     def _measure(self, more_bytes: int) -> int:
         """Return the size that the file must get; 0 if it stays as it is."""
         disk, growth, wanted = shutil.disk_usage(self.root), 0, 0
+        self.used_bytes = disk.used
+        self.is_read_only = bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
+        if self.is_read_only:
+            return 0
         if self._file.exists():
             file, (allocated, total) = self._file.stat(), system.allocation(self.root)
             growth = self._growth(file.st_size)

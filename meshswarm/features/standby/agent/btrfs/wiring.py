@@ -32,7 +32,10 @@ def add_pool(agent: Agent) -> BtrfsPool:
     async def described(facts: NodeDescription) -> NodeDescription:
         return evolve(facts, volume_pool=await pool.look())
 
-    cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER]).volumes.show_set = partial(_show, pool)
+    docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
+    docker.volumes.show_set = partial(_show, pool)
+    pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
+    agent.symptoms.sources.append(pool.health.ailment)
     Asides(pool).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run

@@ -1,0 +1,56 @@
+"""Report what ails this host. The leader's verdict is in `control.nodes.ailments`."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from attrs import evolve
+
+from meshswarm.agent.settings import AgentIdentity
+from meshswarm.errors import MeshswarmError
+from meshswarm.model.ailment import Ailment, Symptoms
+from meshswarm.store.commands import Command
+from meshswarm.store.topics.nodes import ReportSymptoms
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 1.0
+
+
+class SymptomReporter:
+    """Asks its sources every second, and proposes each change.
+
+    No source may block: the report must get out while the engine or a disk hangs.
+    """
+
+    def __init__(self, me: AgentIdentity, propose: Callable[[Command], Awaitable[None]]) -> None:
+        self.sources: list[Callable[[], Ailment | None]] = []
+        self.of_links: Callable[[], Symptoms] = Symptoms
+        self._me, self._propose = me, propose
+        self._reported: Symptoms | None = Symptoms()
+        """None if the last report may or may not be in the log."""
+        self._turn = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Keep the cluster informed until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                await self.report()
+            except MeshswarmError as error:  # the next round repeats it
+                log.debug("cannot report this host's symptoms: %s", error.message)
+
+    async def report(self) -> None:
+        """Propose the present symptoms, unless the cluster has them. Raises `MeshswarmError`."""
+        async with self._turn:
+            ailments = tuple(filter(None, (source() for source in self.sources)))
+            symptoms, me = evolve(self.of_links(), ailments=ailments), self._me
+            if symptoms == self._reported:
+                return
+            for one in ailments if self._reported is not None else ():
+                log.warning("this node cannot serve its tasks: %s", one.message)
+            self._reported = None
+            await self._propose(
+                ReportSymptoms(node_id=me.node_id, incarnation=me.incarnation, symptoms=symptoms)
+            )
+            self._reported = symptoms

@@ -1,0 +1,25 @@
+"""Hand leadership over when this manager's link is bad. Every decision would have to cross it."""
+
+import asyncio
+import itertools
+import logging
+
+from meshswarm.cluster.consensus.driver import Driver
+from meshswarm.cluster.consensus.proposals import Proposals
+from meshswarm.control.nodes.ailments import better_leaders
+from meshswarm.errors import MeshswarmError
+
+log = logging.getLogger("meshswarm.cluster")
+
+LOOK_S = 1.0
+
+
+async def leave_if_sick(driver: Driver, proposals: Proposals) -> None:
+    """Keep leadership on a manager that is well, until cancelled."""
+    for attempt in itertools.count():
+        await asyncio.sleep(LOOK_S)
+        if driver.core.leads and (heirs := better_leaders(driver.feed.view, driver.core.id)):
+            try:
+                await proposals.hand_over_here(heirs[attempt % len(heirs)])
+            except MeshswarmError as error:
+                log.warning("leadership stays on a bad link: %s", error.message)

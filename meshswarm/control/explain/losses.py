@@ -1,0 +1,96 @@
+"""Say what each takeover has lost. `why`, `doctor`, alerts and the dashboard share these words."""
+
+import math
+from datetime import UTC, datetime
+
+from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
+from meshswarm.formats.wording import count, listed, span
+from meshswarm.model.volume_set import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.store.lookups.set_prospects import Prospect
+from meshswarm.store.lookups.volume_sets import copied_ms, way_back_of
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+LOSS_ALERT_MS = 3_600_000
+LOSS_TOLD_MS = 86_400_000
+"""How long lost writes are an alert, and how long they and failed moves are a finding."""
+
+
+def writes_in_words(lost_ms: int | None, after_ms: int = 0) -> str:
+    """Return an amount of lost writes, or else the time after which they were made."""
+    if lost_ms is not None:
+        unit_ms = 100 if lost_ms < 10_000 else 1_000 if lost_ms < 3_600_000 else 60_000
+        return f"at most {span(unit_ms * math.ceil(lost_ms / unit_ms))} of writes"
+    return f"all writes after {_time(after_ms)}" if after_ms else "an unknown amount of writes"
+
+
+def lack_of(row: VolumeSet, offer: Offer) -> str:
+    """Return the writes that an offered copy may lack."""
+    return writes_in_words(offer.lacks_ms, copied_ms(row, offer.snapshot))
+
+
+def _time(at_ms: int) -> str:
+    return f"{datetime.fromtimestamp(at_ms // 1_000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def switched(view: View, row: VolumeSet, switch: Switch) -> str:
+    """Return the result of a takeover, with the writes that it has lost."""
+    source = switch.source_name or name_of(view, switch.source)
+    names = (one.source_name for one in row.history if one.source == switch.target)
+    target = next(filter(None, names), name_of(view, switch.target))
+    if switch.kind is TakeoverKind.RESTORE:
+        data = "a snapshot" if source == target else f"the data that {target} had kept aside"
+        return f"{row.title} has returned to {data}"
+    loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
+    loss = "without loss" if switch.lost_ms == 0 else loss
+    cause = f" ({switch.cause})" if switch.cause else ""
+    return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
+
+
+def lost_ms_of(switch: Switch) -> int | None:
+    """Return the upper bound of the loss. The figures of release 0.4 lacked the lease."""
+    is_short = switch.lost_ms and not switch.epoch
+    return (switch.lost_ms or 0) + round(1_000 * LEASE_S) if is_short else switch.lost_ms
+
+
+def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
+    """Return the takeovers of the last day that have lost writes and were not undone."""
+    found: list[Switch] = []
+    for one in row.history:
+        if one.kind is TakeoverKind.RESTORE and one.source != one.target:
+            found = found[:-1] if found and found[-1].source == one.target else found
+        elif one.lost_ms != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
+            found.append(one)
+    return found
+
+
+def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
+    """Return whether the set's service works, and what was lost; "" without a recent loss."""
+    if not (losses := recent_losses(row, now_ms)):
+        return ""
+    *earlier, last = losses
+    said = switched(view, row, last)
+    if names := users_of(view, row):
+        works = working_since_ms(view, row, now_ms) is not None
+        verbs = ("works again", "work again") if works else ("is down", "are down")
+        said = f"{listed(names, most=3)} {verbs[len(names) > 1]}: {said}"
+    if earlier:
+        said += f"; {count(len(earlier), 'earlier takeover')} of the last day lost writes too"
+    return said
+
+
+def way_back(view: View, row: VolumeSet) -> Prospect | None:
+    """Return how to undo a takeover after which the tasks fail; None if that does not apply."""
+    if (lost := way_back_of(view, row)) is None or not is_failing(view, row):
+        return None
+    text = f"{name_of(view, lost.source)} is back with its own data; to return to that"
+    return Prospect(text, f"meshswarm volume takeover {min(row.volumes)} --back")
+
+
+def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
+    """Return what the way back gives up."""
+    return (
+        f"{row.title} returns to the data that {name_of(view, lost.source)} had at "
+        f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "
+        "keeps them aside"
+    )

@@ -1,0 +1,39 @@
+"""Say what ails nodes, what the cluster does about it, and what helps."""
+
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node import Node
+from meshswarm.model.service import Service
+from meshswarm.store.view import View
+
+_HINTS = {
+    AilmentKind.ENGINE: "systemctl restart docker",
+    AilmentKind.DISK: "df -h; df -i",
+    AilmentKind.OVERLAY: "meshswarm help networks",
+    AilmentKind.LINK: "ip -s link",
+    AilmentKind.POOL: "meshswarm help sick-hosts",
+    AilmentKind.BROKEN_POOL: "dmesg | grep BTRFS; a reboot mounts the pool anew",
+    AilmentKind.STOPPING: "systemctl start meshswarm",
+}
+
+
+def sick_nodes(view: View) -> list[Node]:
+    """Return the nodes that run and have an ailment, by name."""
+    return [node for node in view.sorted_nodes() if node.sickness and not node.restart_ms]
+
+
+def sick_sentence(node: Node) -> str:
+    """Return what ails the node."""
+    said = f"{node.name} is sick: {node.sickness}"
+    return said if node.is_sick_for_sets else f"{said}; no node is better off, so nothing moves"
+
+
+def cure_for(node: Node) -> str:
+    """Return the command that helps on a sick node's host."""
+    return _HINTS[node.ailments[0].kind]
+
+
+def tell_sick_nodes(view: View, service: Service) -> list[str]:
+    """Return a sentence for each sick node on which the service has or had a task."""
+    sick = sick_nodes(view)
+    used = {task.node_id for task in view.tasks_of(service.id)} if sick else set()
+    return [sick_sentence(node) for node in sick if node.id in used or None in used]

@@ -1,0 +1,80 @@
+"""Judge what ails each node that is up, from the symptoms that all nodes report.
+
+A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks, and
+`standby.leaving` moves its sets. Nothing moves back when the node is well again.
+
+A node knows its own engine, disk and pool. But a bad link looks the same from both ends, so only
+the word of most other nodes counts. A cut between two nodes then makes neither of them sick.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.scheduling.filters import refusal
+from meshswarm.ids import NodeId
+from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
+from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.service import TaskSpec
+from meshswarm.store.topics.nodes import SetAilments
+from meshswarm.store.versions import WITH_AILMENTS, managers_know
+from meshswarm.store.view import View
+
+LEAST_WITNESSES = 2
+
+_CUT = Ailment(AilmentKind.OVERLAY, "the other nodes do not reach it over the overlay")
+_LOSSY = Ailment(AilmentKind.LINK, "its link loses many packets")
+
+
+def judge_ailments(state: PassState) -> None:
+    """Update the ailments of the nodes. A node that is down keeps its last ones."""
+    nodes, nothing = state.view.nodes.values(), Symptoms()
+    if state.is_quiet or not any(node.ailments or node.symptoms != nothing for node in nodes):
+        return
+    if not managers_know(state.view, WITH_AILMENTS):
+        return
+    up = [node for node in state.view.sorted_nodes() if node.state is not NodeState.DOWN]
+    for node, ailments in zip(up, ailments_of(up), strict=True):
+        if ailments != node.ailments:
+            state.do(SetAilments(node_id=node.id, ailments=ailments))
+
+
+def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
+    """Return the ailments of each of these nodes, which are all that are up."""
+    witnesses = [node for node in nodes if node.is_wired and not node.restart_ms]
+    unreached = Counter(one for node in witnesses for one in node.symptoms.unreached)
+    troubled = Counter(
+        one for node in witnesses for one in {*node.symptoms.unreached, *node.symptoms.lossy}
+    )
+    needed = max(LEAST_WITNESSES, (len(witnesses) - 1) // 2 + 1)
+
+    def own(node: Node) -> tuple[Ailment, ...]:
+        if troubled[node.id] < needed:
+            return node.symptoms.ailments
+        return (*node.symptoms.ailments, _CUT if unreached[node.id] >= needed else _LOSSY)
+
+    found = [own(node) for node in nodes]
+    kinds = Counter(kind for some in found for kind in {one.kind for one in some})
+    everyone = dict.fromkeys((AilmentKind.OVERLAY, AilmentKind.LINK), len(witnesses or nodes))
+    shared = {kind for kind, count in kinds.items() if count >= everyone.get(kind, len(nodes))}
+    return [tuple(evolve(one, is_shared=one.kind in shared) for one in some) for some in found]
+
+
+def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:
+    """Return whether a node that is not sick would take a task of the named service."""
+    sound = (node for node in state.candidates(spec) if not node.is_sick)
+    return any(refusal(node, spec, state.load_of(node.id), name) is None for node in sound)
+
+
+def better_leaders(view: View, leader: NodeId) -> list[NodeId]:
+    """Return the managers that should lead in place of one with a bad link; else none."""
+
+    def has_bad_link(node: Node) -> bool:
+        return node.state is NodeState.UNSTABLE or node.suffers(AilmentKind.LINK)
+
+    if leader not in view.nodes or not has_bad_link(view.nodes[leader]):
+        return []
+    managers = (node for node in view.sorted_nodes() if node.role is NodeRole.MANAGER)
+    return [node.id for node in managers if node.state is NodeState.READY and not node.ailments]

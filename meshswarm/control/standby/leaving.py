@@ -1,0 +1,109 @@
+"""Decide why a volume set must leave an owner that is up, and whether it has worked elsewhere."""
+
+from collections.abc import Iterator
+
+from meshswarm.control.pass_state import PassState
+from meshswarm.control.rollouts.turns import began_ms
+from meshswarm.control.services.crash_loops import failures
+from meshswarm.control.services.dependencies import runs_to_its_end
+from meshswarm.control.services.restart import is_failure, stays_down
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.control.services.slots import Slot
+from meshswarm.control.standby.standbys import can_run
+from meshswarm.control.standby.wanted import volumes_in
+from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.service import RuntimeKind, Service
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_set import VolumeSet
+from meshswarm.store.lookups.volume_sets import members_of
+from meshswarm.store.topics.volume_sets import CloseWayBack
+from meshswarm.store.versions import WITH_AILMENTS, managers_know
+from meshswarm.store.view import View
+
+FAILING = "a task kept failing there"
+
+FAILURES = 4
+"""After this many failures of a task in a row, its set tries another node."""
+
+TRIAL_MS = 86_400_000
+"""A set tries another node for that reason only once within this time."""
+
+WORKED_MS = 120_000
+"""Tasks that have been healthy for this time can work with their data."""
+
+
+def cause_to_leave(view: View, row: VolumeSet, now_ms: int) -> str:
+    """Return what keeps the owner from serving the set, as a clause; "" if nothing does."""
+    owner = view.nodes[row.owner]
+    if owner.is_sick_for_sets:
+        return owner.sickness
+    if owner.state is NodeState.UNSTABLE:
+        return "it went down again and again"
+    was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
+    is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
+    return FAILING if is_due and managers_know(view, WITH_AILMENTS) else ""
+
+
+def is_unsuited(view: View, row: VolumeSet) -> bool:
+    """Return whether the owner is drained, shuts down, or no longer meets the constraints."""
+    owner = view.nodes[row.owner]
+    if owner.availability is Availability.DRAIN or owner.is_shutting_down:
+        return True
+    # An engine that does not answer is an ailment once that has lasted.
+    is_judged = owner.description.keeps_sets and RuntimeKind.DOCKER in owner.description.runtimes
+    return is_judged and not can_run(members_of(view, row))(owner)
+
+
+def _fails_here(view: View, row: VolumeSet, service: Service, slot: Slot) -> bool:
+    """Return whether the slot's last tasks have failed on the owner, outside of any release."""
+    rollout = view.rollouts.get(service.id)
+    if failures(slot) < FAILURES or (rollout is not None and rollout.is_under_way):
+        return False
+    if slot.live is None:
+        is_waiting = stays_down(slot, service.spec.task.restart, service.revision) is None
+    else:
+        is_waiting = slot.live.status.state < TaskState.RUNNING
+    last = slot.dead[-2:]
+    return is_waiting and all(one.node_id == row.owner and is_failure(one) for one in last)
+
+
+def _slots(view: View, row: VolumeSet) -> Iterator[tuple[Service, Slot]]:
+    """Yield the slots that are meant to keep running with the set's volumes."""
+    for service in filter(None, map(view.service_named, row.services)):
+        if service.spec.mode.is_job or runs_to_its_end(view, service):
+            continue
+        for slot in slots_wanted(view, service):
+            if not row.volumes.isdisjoint(volumes_in(service.spec, slot.number)):
+                yield service, slot
+
+
+def working_since_ms(view: View, row: VolumeSet, now_ms: int) -> int | None:
+    """Return since when all tasks with the set's volumes run; None unless all are healthy."""
+    tasks = (slot.live or slot.latest for _, slot in _slots(view, row))
+    lasting = [one for one in tasks if one is None or one.status.state is not TaskState.COMPLETE]
+    well = [one for one in lasting if one and one.is_healthy and one.node_id == row.owner]
+    if len(well) < len(lasting) or row.takeover is not None:
+        return None
+    return max((began_ms(one, now_ms) for one in well), default=None)
+
+
+def is_failing(view: View, row: VolumeSet) -> bool:
+    """Return whether the set cannot be set up, or one of its tasks has failed."""
+    is_blocked = bool(row.obstacle) and not row.is_ready
+    return is_blocked or any(failures(slot) for _, slot in _slots(view, row))
+
+
+def users_of(view: View, row: VolumeSet) -> list[str]:
+    """Return the services that are meant to keep running with the set's volumes."""
+    return sorted({service.spec.name for service, _ in _slots(view, row)})
+
+
+def close_way_back(state: PassState, row: VolumeSet) -> None:
+    """Stop offering a lost owner's data once the tasks have worked without it."""
+    since_ms = working_since_ms(state.view, row, state.now_ms) if row.way_back else None
+    if since_ms is None or not managers_know(state.view, WITH_AILMENTS):
+        return
+    if state.now_ms < since_ms + WORKED_MS:
+        state.wake(since_ms + WORKED_MS)
+    else:
+        state.do(CloseWayBack(id=row.id))

@@ -1,0 +1,65 @@
+"""Find the addresses behind which a task has just ended or was lost. Pure.
+
+A task that ends in order closes its connections. Those that are still open afterwards will never
+get an answer: the task was lost or fenced, or its last packets were.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from attrs import Factory, frozen
+
+from meshswarm.model.addresses import node_address
+from meshswarm.model.network import Protocol
+from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.ingress import Target
+from meshswarm.network.outlook import Outlook
+
+_RUNNING = frozenset(Standing) - {Standing.WAITING, Standing.ENDED, Standing.LOST}
+
+
+@frozen(kw_only=True)
+class DeadEnds:
+    """The places to which no connection may stay open."""
+
+    tasks: Mapping[str, str] = Factory(dict)
+    """The addresses of tasks in networks, each with the virtual address of its service, or ""."""
+    targets: frozenset[Target] = frozenset()
+    """The addresses and TCP ports to which this host has led published ports."""
+
+
+def dead_ends(before: Outlook | None, after: Outlook) -> DeadEnds:
+    """Return the dead ends that are new. Without `before`, those are the ones of all lost tasks."""
+    running = {key for key, one in after.routes.tasks.items() if one.standing in _RUNNING}
+    counted = _RUNNING if before else _RUNNING | {Standing.LOST}
+    before = before or after
+    earlier = [one for one in before.routes.tasks.values() if one.standing in counted]
+    # The kernel goes on sending for a plain process that has ended.
+    gone = [
+        one
+        for one in earlier
+        if one.task_id not in running and (not one.is_process or one.task_id in after.routes.tasks)
+    ]
+    if not gone:
+        return DeadEnds()
+    staying = (one for one in earlier if one.task_id in running)
+    networks = before.routes.networks
+    return DeadEnds(
+        tasks={
+            address: networks[name].services.get(one.service_id, "")
+            for one in gone
+            for name, address in one.addresses.items()
+            if name in networks
+        },
+        targets=_targets(before, gone) - _targets(before, staying),
+    )
+
+
+def _targets(outlook: Outlook, tasks: Iterable[Endpoint]) -> frozenset[Target]:
+    """Return the targets on other nodes. On this node, the fence resets the connections itself."""
+    return frozenset(
+        (node_address(outlook.me.wire.pool, outlook.peers[one.node_id].number), port)
+        for one in tasks
+        if one.node_id in outlook.peers
+        for port, protocol in one.ingress_ports
+        if protocol is Protocol.TCP
+    )

@@ -1,0 +1,57 @@
+"""An engine is sick once its silence has lasted, and its containers are watched without it."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from meshswarm.agent.runtimes.docker.containers.own_exits import KEPT_EVENTS, was_stopped
+from meshswarm.agent.runtimes.docker.pulse import CRASHING, SICK_TICKS, SILENT, Pulse
+from meshswarm.agent.runtimes.interface import Board
+from meshswarm.agent.task_record import Held, HeldState
+from meshswarm.model.service import RuntimeKind
+from meshswarm.model.task import Fencing
+
+RUNNING = Held(
+    task_id="t", service_id="s", slot=1, fencing=Fencing(), runtime=RuntimeKind.DOCKER,
+    runtime_id="c", state=HeldState.RUNNING,
+)  # fmt: skip
+
+
+def judged(*, silent_ticks=0, restarts=0, restores_live=False, is_alive=True):
+    board = Board()
+    board.sees_tasks = True
+    board.put(RUNNING)
+    board.note_silence("away" if silent_ticks else "")
+    pulse = Pulse(SimpleNamespace(restores_live=restores_live), board)
+    pulse._asked_at, pulse._tick = 0, silent_ticks
+    for _ in range(restarts):
+        pulse.note_restart()
+
+    async def find(_):
+        return {"c": ["a process"] * is_alive}
+
+    pulse._find = find
+    asyncio.run(pulse._judge())
+    return board.ailment, board.look("t").state
+
+
+@pytest.mark.parametrize(
+    ("case", "ailment", "state"),
+    [
+        ({"silent_ticks": 7, "is_alive": False}, None, HeldState.RUNNING),
+        ({"silent_ticks": SICK_TICKS, "is_alive": False}, SILENT, HeldState.EXITED),
+        ({"silent_ticks": SICK_TICKS}, SILENT, HeldState.RUNNING),
+        ({"silent_ticks": 999, "restores_live": True}, None, HeldState.RUNNING),
+        ({"silent_ticks": 999, "restores_live": True, "is_alive": False}, SILENT, HeldState.EXITED),
+        ({"restarts": 2}, None, HeldState.RUNNING),
+        ({"restarts": 3}, CRASHING, HeldState.RUNNING),
+    ],
+)
+def test_the_verdict_on_an_engine(case, ailment, state):
+    assert (ailment, state) == judged(**case)
+
+
+def test_an_end_that_the_engine_has_long_forgotten_was_not_chosen():
+    others = [{"Action": "exec_die", "Actor": {"ID": "other"}}] * KEPT_EVENTS
+    assert [False, True] == [was_stopped(others, "c", "SIGTERM", ago_s) for ago_s in (1, 600)]

@@ -1,0 +1,132 @@
+"""A node that cannot serve a task gives it away, unless no other node is better off."""
+
+import re
+from functools import reduce
+
+import pytest
+from attrs import evolve
+
+from meshswarm.control.explain.why import why
+from meshswarm.control.nodes.ailments import ailments_of, better_leaders
+from meshswarm.model.ailment import AilmentKind, Symptoms
+from meshswarm.model.network import Wire
+from meshswarm.model.placement import Placement
+from meshswarm.model.task import TaskState
+from meshswarm.network.link_health import LinkHealth
+from tests.support.builders import service_spec
+from tests.support.set_world import A, B, C, SetWorld, symptoms_report
+
+WIRE = Wire(address="192.0.2.1", pool="10.200.0.0/16")
+
+
+def wired(*reports):
+    """Return a, b and c in the overlay, each with the symptoms that it reports."""
+    return [
+        evolve(one, number=1, symptoms=said, description=evolve(one.description, wire=WIRE))
+        for one, said in zip((A, B, C), reports, strict=True)
+    ]
+
+
+def misses(*nodes):
+    return Symptoms(unreached=tuple(one.id for one in nodes))
+
+
+def loses(*nodes):
+    return Symptoms(lossy=tuple(one.id for one in nodes))
+
+
+@pytest.mark.parametrize(
+    ("reports", "verdicts"),
+    [
+        ((misses(C), misses(C), misses(A, B)), ["", "", "overlay"]),
+        ((loses(C), misses(C), loses(A, B)), ["", "", "link"]),
+        ((misses(B), misses(A), misses()), ["", "", ""]),
+        ((misses(B, C), misses(A, C), misses(A, B)), ["shared"] * 3),
+    ],
+)
+def test_only_the_word_of_most_others_makes_a_link_sick(reports, verdicts):
+    found = ailments_of(wired(*reports))
+    words = ["".join("shared" if a.is_shared else a.kind.value for a in some) for some in found]
+    assert verdicts == words
+
+
+def with_web(**fields):
+    world = SetWorld()
+    world.deploy(service_spec("web", replicas=3, **fields))
+    world.wait(60_000)
+    return world
+
+
+def summary(world):
+    return "\n".join(why(world.view, world.view.find_service("web"), world.now_ms).summary)
+
+
+def test_tasks_leave_once_and_do_not_move_back():
+    world = with_web()
+
+    world.sicken(A, AilmentKind.DISK)
+    world.wait(30_000)
+    moved = world.running()
+    world.sicken(A)
+    world.wait(600_000)
+
+    assert (3, {"b", "c"}, moved) == (len(moved), set(moved.values()), world.running())
+    assert ["sick", "well"] == [one.event for one in world.view.nodes[A.id].events]
+
+
+def test_a_sick_pool_moves_no_task_without_a_set():
+    world = with_web()
+    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.wait(30_000)
+    assert ["a", "b", "c"] == sorted(world.running().values())
+
+
+@pytest.mark.parametrize("last", [AilmentKind.DISK, AilmentKind.LINK])
+def test_nothing_moves_if_all_nodes_are_sick(last):
+    world = with_web()
+    before = set(world.view.tasks)
+
+    for one, kind in ((A, AilmentKind.DISK), (B, AilmentKind.DISK), (C, last)):
+        world.propose(symptoms_report(one, kind))
+    world.wait(600_000)
+
+    assert before == set(world.view.tasks)
+    assert re.search("so nothing moves|no node that is well takes it", summary(world))
+
+
+def test_a_task_that_fits_only_a_sick_node_is_restarted_there():
+    world = with_web(placement=Placement(max_replicas_per_node=1))
+    world.sicken(A, AilmentKind.LINK)
+
+    world.report(world.view.tasks_on(A.id)[0], TaskState.FAILED)
+    world.wait(30_000)
+
+    assert ["a", "b", "c"] == sorted(world.running().values())
+
+
+def test_only_a_bad_link_costs_the_leadership():
+    world = SetWorld()
+    world.sicken(A, AilmentKind.LINK)
+    world.sicken(B, AilmentKind.ENGINE)
+    assert [[C.id], [], []] == [better_leaders(world.view, one.id) for one in (A, B, C)]
+
+
+def health_after(rounds):
+    """Each round is the share of its pings that are answered."""
+    return reduce(lambda link, share: link.after(int(share * link.pings)), rounds, LinkHealth())
+
+
+@pytest.mark.parametrize(
+    ("rounds", "is_unreached", "is_lossy"),
+    [
+        ([1, 0, 0, 1] * 5, False, False),
+        ([1] + [0] * 5, True, False),
+        ([0] * 10, False, False),
+        ([0.7] * 5, False, True),
+        ([0.7] * 5 + [1] * 20, False, True),
+        ([0.7] * 5 + [1] * 30, False, False),
+    ],
+)
+def test_blips_and_a_slow_start_are_no_symptoms(rounds, is_unreached, is_lossy):
+    link = health_after(rounds)
+    assert (is_unreached, is_lossy) == (link.is_unreached, link.is_lossy)

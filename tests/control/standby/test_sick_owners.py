@@ -1,0 +1,193 @@
+"""A set leaves a sick owner, without loss if it can, and each loss stays on record."""
+
+import pytest
+
+from meshswarm.cli.doctor.data_checks import check_services
+from meshswarm.control.explain.sets import findings, set_changes
+from meshswarm.control.explain.why import why
+from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_set import CopyState
+from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
+from meshswarm.store.topics.volume_sets import (
+    MoveSet,
+    ReportFenced,
+    ReportLastWrite,
+    ReturnSet,
+    SeizeSet,
+)
+from meshswarm.store.view import View
+from tests.support.set_world import A, B, C, SetWorld, standby_report, stateful
+
+COPIED_MS = 1_700_000_000_000
+
+
+def hand_over(world, to):
+    world.take_last_snapshot()
+    world.offer(to)
+
+
+def fence(world):
+    row = world.row
+    world.do(ReportFenced(id=row.id, node_id=row.owner, takeover=row.takeover.number))
+
+
+def summary(world):
+    return why(world.view, world.view.find_service("db"), world.now_ms).summary
+
+
+def crash(world, times):
+    for _ in range(times):
+        world.wait(20_000)
+        for task in [one for one in world.view.tasks.values() if one.is_healthy]:
+            world.report(task, TaskState.FAILED)
+        world.work()
+
+
+@pytest.mark.parametrize("kind", sorted({*AilmentKind} - {AilmentKind.BROKEN_POOL}, key=str))
+def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
+    world = SetWorld.with_db()
+    world.sicken(A, kind)
+    hand_over(world, B)
+    assert ({"db.1": "b"}, "c") == (world.running(), world.standbys())
+    assert 0 == world.row.last_switch.lost_ms
+
+
+def test_a_set_is_seized_only_after_its_owner_has_reported_the_fence():
+    world = SetWorld.with_db()
+    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.wait(30_000)
+    world.offer(B)
+    assert (A.id, None) == (world.row.owner, world.row.standbys[0].offer)
+
+    fence(world)
+    world.offer(B, age_ms=2_000)
+
+    assert ({"db.1": "b"}, 3_000) == (world.running(), world.row.last_switch.lost_ms)
+
+
+def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_set_if_it_recovers():
+    world = SetWorld.with_db()
+    world.sicken(A, AilmentKind.ENGINE)
+    world.wait(26_000)
+    assert world.row.is_seized
+
+    world.sicken(A)
+
+    assert ({"db.1": "a"}, None) == (world.running(), world.row.takeover)
+
+
+def test_only_a_user_takes_an_old_copy_from_a_sick_owner():
+    world = SetWorld.with_db()
+    assert world.propose(SeizeSet(id=world.row.id, epoch=1)).error is not None
+    world.sicken(A, AilmentKind.BROKEN_POOL)
+    fence(world)
+    world.offer(B, age_ms=90_000)
+    assert (A.id, None) == (world.row.owner, world.row.takeover)
+    assert any(line.endswith("meshswarm volume takeover data") for line in summary(world))
+
+    world.do(SeizeSet(id=world.row.id, epoch=1))
+    fence(world)
+    world.offer(B, age_ms=90_000)
+
+    assert {"db.1": "b"} == world.running()
+
+
+def test_a_standby_without_an_engine_does_not_take_over():
+    world = SetWorld.with_db()
+    world.slow.add(C.id)
+    world.sicken(B, AilmentKind.ENGINE)
+    world.kill(A)
+    world.wait(20_000)
+    world.offer(B)
+    assert A.id == world.row.owner
+    assert "down until you act" in summary(world)[0]
+
+
+def test_a_failing_task_tries_the_other_node_once():
+    world = SetWorld.with_db()
+    crash(world, 4)
+    hand_over(world, B)
+    crash(world, 8)
+    assert (B.id, None, 1) == (world.row.owner, world.row.takeover, world.row.takeovers)
+    assert ["db is down"] == [one.what for one in check_services(world.view, ())]
+
+
+def test_a_bad_release_does_not_move():
+    world = SetWorld.with_db()
+    world.deploy(stateful("db", "data", environment={"BAD": "1"}))
+    world.report(next(one for one in world.view.tasks.values() if one.is_healthy), TaskState.FAILED)
+    crash(world, 8)
+    assert 0 == world.row.takeovers
+
+
+def test_a_standby_whose_host_has_shut_down_is_replaced_within_a_minute():
+    world = SetWorld.with_db()
+    world.do(AnnounceShutdown(node_id=B.id, incarnation=B.incarnation))
+    world.do(AnnounceRestart(node_id=B.id, incarnation=B.incarnation, restart_ms=600_000))
+    world.kill(B)
+    world.wait(30_000)
+    assert "b" == world.standbys()
+    world.wait(29_000)
+    assert "c" == world.standbys()
+
+
+def test_a_stuck_copy_moves():
+    world = SetWorld.with_db()
+    world.do(standby_report(world.row, B.id, CopyState.BEHIND, obstacle="no answer"))
+    world.wait(59_000)
+    assert "c" == world.standbys()
+
+
+def after_a_power_cut():
+    """Return a world in which b has taken over, with a copy that was 2 s old."""
+    world = SetWorld.with_db()
+    world.kill(A)
+    world.wait(20_000)
+    offer = {"snapshot": f"1-7-{COPIED_MS}", "age_ms": 22_000, "silent_ms": 20_000}
+    world.do(standby_report(world.row, B.id, takeover=1, **offer))
+    return world
+
+
+def come_back(world):
+    world.revive(A)
+    world.do(ReportLastWrite(id=world.row.id, node_id=A.id, epoch=1, written_ms=COPIED_MS + 1_500))
+
+
+def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
+    world = after_a_power_cut()
+    said = "db works again: b has taken data over from a, with a loss of at most {} of writes"
+    assert summary(world)[0].startswith(said.format("13 s"))
+
+    come_back(world)
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    hand_over(world, C)
+
+    (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
+    assert summary(world)[0] == str(alert)
+    assert alert.text.startswith(said.format("1.5 s"))
+    events = [word for _, word, _ in set_changes(View(), world.view, world.row)]
+    assert ["taken over", "moved"] == events[:2]
+
+
+def test_the_way_back_is_offered_if_the_service_cannot_start():
+    world = after_a_power_cut()
+    come_back(world)
+    assert "--back" not in str(summary(world))
+    crash(world, 2)
+    assert "meshswarm volume takeover data --back" in str(summary(world))
+
+    world.do(ReturnSet(id=world.row.id, epoch=1))
+
+    world.wait(10_000)
+    assert ({"db.1": "a"}, "aside-1") == (world.running(), world.row.base)
+    assert "loss" not in str(summary(world))
+
+
+def test_there_is_no_way_back_once_the_service_has_worked():
+    world = after_a_power_cut()
+    come_back(world)
+    world.wait(130_000)
+    crash(world, 2)
+    assert "--back" not in str(summary(world))
+    assert world.propose(ReturnSet(id=world.row.id, epoch=1)).error is not None

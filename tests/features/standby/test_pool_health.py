@@ -1,0 +1,19 @@
+"""A pool is sick if it stays full, hangs, or takes no writes."""
+
+from meshswarm.features.standby.agent.btrfs.pool_health import BROKEN, FULL, HANGING, PoolHealth
+
+GIB = 1 << 30
+
+
+def test_only_a_lasting_lack_of_room_and_a_long_call_are_ailments():
+    now, seen = [0], []
+    health = PoolHealth(lambda: now[0])
+    for now[0], free_bytes in ((0, 0), (2, GIB), (3, 0), (5, 0), (6, 0), (7, GIB)):
+        health.note(free_bytes, GIB, is_read_only=False)
+        seen.append(health.ailment())
+    with health.calling():
+        now[0] += 20
+        seen.append(health.ailment())
+    health.note(GIB, GIB, is_read_only=True)
+
+    assert [None] * 4 + [FULL, None, HANGING, BROKEN] == [*seen, health.ailment()]

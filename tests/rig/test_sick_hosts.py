@@ -1,0 +1,298 @@
+"""PostgreSQL with a standby leaves a sick server, and its clients find out.
+
+Each row makes the database's server sick. `pytest -rP` shows the outage, the lost writes and the
+longest hang. CI runs a row for each way in which a set leaves; the others are marked `long`.
+"""
+
+import logging
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from functools import partial
+from itertools import pairwise
+
+import pytest
+from attrs import frozen
+
+from meshswarm.network.devices import VXLAN_PORT
+from tests.support import sick_clients
+from tests.support.dev import eventually
+from tests.support.servers import all_ready, has_whole_copy, listed, reporting
+from tools.rig import postgres
+from tools.rig.database import more_writes
+from tools.rig.postgres import Writer
+from tools.rig.servers import kept
+from tools.rig.servers.mirror import BUSYBOX, POSTGRES, PYTHON
+
+pytestmark = [pytest.mark.servers, pytest.mark.engines]
+
+log = logging.getLogger(__name__)
+
+STACK = f"""
+services:
+  db:
+    image: {POSTGRES}
+    environment: {{POSTGRES_HOST_AUTH_METHOD: trust}}
+    ports: ["{postgres.PORT}:{postgres.PORT}"]
+    volumes: ["data:{postgres.DATA}"]
+    configs: [{{source: table, target: /docker-entrypoint-initdb.d/table.sql}}]
+    x-meshswarm:
+      volumes: {{standby: true}}
+  clients:
+    image: {PYTHON}
+    command: [python, /clients.py, db]
+    configs: [{{source: clients, target: /clients.py}}]
+    stop_signal: SIGKILL
+    deploy: {{mode: global}}
+  web:
+    image: {BUSYBOX}
+    command: [httpd, -f]
+    stop_signal: SIGKILL
+    deploy: {{replicas: 3}}
+configs:
+  table: {{content: "{postgres.WRITES}"}}
+  clients: {{file: clients.py}}
+volumes:
+  data:
+"""
+
+POOL = "/var/lib/meshswarm-volumes/*/pool"
+SIGNAL = "systemctl kill --kill-who=main --signal"
+START_ENGINE = "systemctl reset-failed; systemctl start docker"
+LEAVING = "fallocate -l $(($(stat -fc '%a * %S' .) - {}))"
+"""Creates a file that leaves this many bytes free. On a low disk, the pool cannot grow."""
+
+REBOOT = "reboot"
+
+
+def dropping(rule: str) -> str:
+    chain = "chain c { type filter hook prerouting priority -400;"
+    return f"nft 'table inet sick {{ {chain} iifname eth0 {rule} drop; }}; }}'"
+
+
+def repeating(script: str) -> str:
+    return f"systemd-run --quiet --unit sick sh -c 'while :; do {script}; done'"
+
+
+PASSING, ENDING = "nft delete table inet sick", "systemctl stop sick"
+
+
+@frozen
+class Row:
+    """Lines of shell that make the database's server sick, and well again."""
+
+    harm: str
+    cure: str
+    loses: bool = False
+    moves_web: bool = False
+
+
+MOVING = {
+    "engine stopped": Row("systemctl stop docker docker.socket", START_ENGINE, moves_web=True),
+    "node stopped": Row("systemctl stop meshswarm", "systemctl start meshswarm"),
+    "overlay cut": Row(dropping(f"udp dport {VXLAN_PORT}"), PASSING, moves_web=True),
+    "pool with I/O errors": Row(
+        f"loop=$(losetup -nO NAME -j {POOL}.img); truncate -s 1M {POOL}.img; losetup -c $loop",
+        REBOOT,
+        loses=True,
+    ),
+    "engine hangs": Row(f"{SIGNAL} STOP docker", f"{SIGNAL} CONT docker", moves_web=True),
+    "engine crashes": Row(
+        repeating(f"{SIGNAL} KILL docker; sleep 1; {START_ENGINE}; sleep 3"),
+        f"{ENDING}; {START_ENGINE}",
+        moves_web=True,
+    ),
+    "disk full": Row(
+        "fallocate -l 1T /full || cat /dev/zero >> /full || true", "rm /full", moves_web=True
+    ),
+    "pool full": Row(
+        f"{LEAVING.format(10**9)} /full; cd {POOL}; {LEAVING.format(10**7)} full",
+        f"rm /full {POOL}/full",
+    ),
+    "task fails": Row(repeating("pkill -KILL -x postgres; sleep 0.1"), ENDING),
+    "power cut": Row("", REBOOT, loses=True, moves_web=True),
+    "link lossy": Row(dropping("numgen random mod 3 0"), PASSING, loses=True, moves_web=True),
+    "link flaps": Row(
+        repeating(
+            "iptables -I INPUT -j DROP; iptables -I OUTPUT -j DROP; sleep 7; "
+            "iptables -D INPUT -j DROP; iptables -D OUTPUT -j DROP; sleep 8"
+        ),
+        f"{ENDING}; iptables -D INPUT -j DROP && iptables -D OUTPUT -j DROP || true",
+        loses=True,
+    ),
+}
+
+LIVE_RESTORE = """sed -i '{}' /etc/docker/daemon.json; systemctl reload docker; sleep 1"""
+
+STAYING = {
+    "node frozen": Row(f"{SIGNAL} STOP meshswarm; sleep 25", "true"),
+    "engine restarted": Row("systemctl restart docker; sleep 15", "true"),
+    "live-restore": Row(
+        LIVE_RESTORE.format('s/^{/{"live-restore":true,/')
+        + "; systemctl restart docker; sleep 5; systemctl stop docker docker.socket; sleep 35",
+        f"{START_ENGINE}; " + LIVE_RESTORE.format('s/"live-restore":true,//'),
+    ),
+    "restart fails": Row(
+        "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm; sleep 80",
+        "sed -i /^typo/d /etc/meshswarm/node.toml; systemctl start meshswarm",
+    ),
+}
+
+IN_CI = ("engine stopped", "node stopped", "overlay cut", "pool with I/O errors", "node frozen")
+
+
+def cases(table):
+    return [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in table]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    assert postgres.install() is None
+    with kept.cluster() as site:
+        eventually(partial(all_ready, site))
+        (site.home / "compose.yml").write_text(STACK)
+        shutil.copy(sick_clients.__file__, site.home / "clients.py")
+        site.meshswarm("deploy", "-p", "t")
+        yield site
+
+
+@pytest.fixture
+def site(cluster):
+    def is_well():
+        nodes = listed(cluster, "node", "ls")
+        is_calm = all(one["state"] == "ready" and not one["sickness"] for one in nodes)
+        return nodes and is_calm and has_whole_copy(cluster) and nodes_of(cluster, "t_db")
+
+    with reporting(cluster):
+        eventually(is_well)
+        yield cluster
+
+
+def nodes_of(site, service):
+    tasks = listed(site, "ps", service)
+    return [one["node"] for one in tasks if one["state"] == one["desired"] == "running"]
+
+
+def owner(site):
+    (node,) = nodes_of(site, "t_db")
+    return site[node]
+
+
+@contextmanager
+def clients(site, server):
+    """Yield a function that returns the lines of clients that use this server in three ways."""
+    outside = site.home / "outside.log"
+    shutil.copy(sick_clients.__file__, server.path("/clients.py"))
+    output = "-p StandardOutput=truncate:/clients.log"
+    server.run(f"systemd-run -q --unit clients {output} python3 /clients.py {server.address}")
+
+    def lines():
+        texts = {
+            "outside": outside.read_text(),
+            "host": server.run("cat /clients.log"),
+            "container": server.run("docker ps -qf name=t_clients | xargs -rn1 docker logs"),
+        }
+        return {
+            (place, kind): [
+                (word, float(at))
+                for who, word, at in map(str.split, text.splitlines())
+                if who == kind
+            ]
+            for place, text in texts.items()
+            for kind in ("asks", "waits")
+        }
+
+    command = [sys.executable, "-I", sick_clients.__file__, server.address]
+    with outside.open("w") as log, subprocess.Popen(command, stdout=log) as process:
+        try:
+            eventually(lambda: are_connected(lines(), 0))
+            yield lines
+        finally:
+            process.kill()
+            server.run("systemctl stop clients")
+
+
+def are_connected(lines, since_s):
+    return all(some and some[-1][0] == "open" and some[-1][1] > since_s for some in lines.values())
+
+
+def lost_writes(server, writer):
+    kept_rows = set(map(int, postgres.query(server.address, "table writes").split()))
+    return [one for one in writer.confirmed if one.number not in kept_rows]
+
+
+def outage_s(writer):
+    return max(b.confirmed_s - a.confirmed_s for a, b in pairwise(writer.confirmed))
+
+
+def stated_loss_s(site):
+    (figure, unit), *_ = re.findall(r"at most ([\d.]+) (m?s) of", site.meshswarm("why", "t_db"))
+    return float(figure) / (1_000 if unit == "ms" else 1)
+
+
+def cure(site, sick, row):
+    if row.cure != REBOOT:
+        sick.run(row.cure)
+        return
+    if sick.is_on:  # its disk for volumes is replaced
+        sick.run(f"rm {POOL}.img; sync -f /")
+        sick.cut_power()
+    site.boot(sick.name)
+
+
+@pytest.mark.parametrize("name", cases(STAYING))
+def test_the_database_stays_and_loses_nothing(site, name):
+    row, sick = STAYING[name], owner(site)
+    well = next(one for one in site.servers.values() if one is not sick)
+
+    with Writer([well.address], answer_s=2).writing() as writer:
+        more_writes(writer)
+        try:
+            sick.run(row.harm)
+            more_writes(writer)
+        finally:
+            cure(site, sick, row)
+        eventually(partial(all_ready, site))
+        more_writes(writer)
+
+    log.warning("%s: outage %.1f s", name, outage_s(writer))
+    assert (sick, []) == (owner(site), lost_writes(well, writer))
+    if name in ("live-restore", "restart fails"):
+        assert 1 == len({one.server for one in writer.confirmed})
+
+
+@pytest.mark.parametrize("name", cases(MOVING))
+def test_the_database_leaves_and_its_clients_find_out(site, name):
+    row, sick = MOVING[name], owner(site)
+    well = next(one for one in site.servers.values() if one is not sick)
+    site.try_("cluster", "elect", sick.name)
+
+    with clients(site, well) as lines, Writer([well.address], answer_s=2).writing() as writer:
+        began_s = more_writes(writer).confirmed_s
+        try:
+            sick.run(row.harm) if row.harm else sick.cut_power()
+            eventually(lambda: set(nodes_of(site, "t_db")) - {sick.name})
+            last = more_writes(writer)
+            back_s = next(one.confirmed_s for one in writer.confirmed if one.server == last.server)
+            eventually(lambda: are_connected(lines(), began_s))
+            if row.moves_web:
+                eventually(lambda: sum(one != sick.name for one in nodes_of(site, "t_web")) == 3)
+            if name == "link lossy":
+                eventually(lambda: site.rows("cluster", "status")["leader"] != sick.name)
+            told_s = max(some[-2][1] for some in lines().values())
+        finally:
+            cure(site, sick, row)
+
+    lost = lost_writes(well, writer)
+    figures = back_s - began_s, outage_s(writer), len(lost), max(0, told_s - back_s)
+    log.warning("%s: moved in %.1f s, outage %.1f s, %d writes lost, hang %.1f s", name, *figures)
+    servers = [one.server for one in writer.confirmed]
+    assert servers == sorted(servers), "two servers confirmed writes at the same time"
+    assert row.loses or not lost
+    if name == "power cut":
+        eventually(lambda: "corrects that figure" not in site.meshswarm("why", "t_db"))
+    if lost:
+        log.warning(site.meshswarm("why", "t_db").splitlines()[0])
+        assert lost[-1].sent_s - lost[0].confirmed_s <= stated_loss_s(site) + 0.05  # it is rounded
