@@ -8,7 +8,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -220,7 +220,7 @@ def test_two_sides_of_a_partition_never_confirm_at_once(
             filter_links("-D")
         next_server(inside, safe)
     lost, later = missing(db, inside, outside)
-    check_loss(lost, safe, stated_loss_s(db) + LEASE_S)
+    check_loss(lost, safe, stated_loss_s(db))
     assert alone in lost
     db.protected()
     assert ([], [standby]) == (later, runs_on(db))
@@ -239,7 +239,7 @@ def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database)
             db.hosts.signal_node(primary, signal.SIGCONT)
         next_server(inside, safe)
     lost, later = missing(db, inside, outside)
-    check_loss(lost, safe, stated_loss_s(db) + LEASE_S)
+    check_loss(lost, safe, stated_loss_s(db))
     assert ([], [standby]) == (later, runs_on(db))
 
 
@@ -261,6 +261,30 @@ def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
         watch_for(1.5 * LEASE_S)
         db.copied(more_writes(writer))
     assert ([[]], [primary]) == (missing(db, writer), runs_on(db))
+
+
+def test_a_copy_goes_through_the_third_node_while_its_link_is_cut(db: Database) -> None:
+    rig, (primary, standby, third) = db.hosts.rig, db.protected()
+    db.elect(third)
+    with db.writer(third).writing() as writer, ExitStack() as cuts:
+        for path in ((primary, standby), (standby, primary)):
+            rig.drop(*path)
+            cuts.callback(rig.let_pass, *path)
+        db.copied(more_writes(writer))
+        assert (primary, standby, third) == db.protected()
+    assert [[]] == missing(db, writer)
+
+
+def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database) -> None:
+    primary, *others = db.protected()
+    for name in others:
+        db.hosts.kill_node(name)
+    try:
+        eventually(lambda: not runs_on(db))
+        eventually(lambda: f"{primary} has stopped t_db" in db.cli.try_("why", "t_db").stderr)
+    finally:
+        for name in others:
+            db.hosts.start_node_at_once(name)
 
 
 # --- streams that break ---------------------------------------------------------------------------
@@ -305,6 +329,21 @@ def states(db: Database) -> list[tuple[CopyState, str]]:
 
 
 # --- planned moves, and the way back --------------------------------------------------------------
+
+
+def test_the_way_back_after_a_takeover_finds_the_lost_writes(db: Database, faults: Path) -> None:
+    primary, _, third = db.protected()
+    with fault(faults, "stall"):
+        with db.writer(third).writing() as writer:
+            unsent = more_writes(writer, 60)
+        db.cut_power(primary)
+    assert unsent.number not in db.rows()
+    db.power_on()
+    eventually(lambda: db.row().last_switch.is_measured)
+
+    db.cli.run("volume", "takeover", VOLUME, "--back", "--yes")
+
+    assert (True, [primary]) == (unsent.number in db.rows(), runs_on(db))
 
 
 @pytest.mark.parametrize("way", sampled(["shutdown", "drain", "move"]))

@@ -9,9 +9,8 @@ from collections.abc import Iterator, Mapping
 from meshswarm.forecast.trace import Trace
 from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
-from meshswarm.model.node import NodeState
 from meshswarm.model.volume_set import CopyState, Switch, TakeoverKind, VolumeSet
-from meshswarm.store.lookups.volume_sets import sets_by_volume, sorted_sets
+from meshswarm.store.lookups.volume_sets import can_start_sets, sets_by_volume, sorted_sets
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker
 from tools.sim.standby.hosts import SetHost
@@ -116,7 +115,7 @@ class Ledger(ControlChecker):
     def _check_loss(self, old: VolumeSet, switch: Switch, name: str, lost: History) -> None:
         assert old.takeover is not None, "a switch ends a takeover"
         for one in old.standbys:
-            if one.offer is not None and self.view.nodes[one.node_id].state is not NodeState.DOWN:
+            if one.offer is not None and can_start_sets(self.view, one.node_id):
                 offered = self._snapshot(one.node_id, old, one.offer.snapshot)[name]
                 if lost and lost[0] in offered:
                     raise Violation(f"an older copy of {name} wins over that on {one.node_id}")
