@@ -52,7 +52,7 @@ class Disk:
 
     @property
     def fault(self) -> str:
-        """Return why programs cannot write to it, as a predicate; "" if they can."""
+        """Return why programs cannot write to the disk, such as "is full"; "" if they can."""
         if self.is_read_only:
             return "is read-only"
         is_full = self.free_bytes < min(FULL_BYTES, self.total_bytes // 100)

@@ -171,7 +171,7 @@ class Node:
 
     @property
     def is_sick_for_sets(self) -> bool:
-        """Return the same for volume sets, which suffer from every kind of ailment."""
+        """Return whether volume sets should leave the node. Every kind of ailment counts."""
         return not all(one.is_shared for one in self.ailments)
 
     @property

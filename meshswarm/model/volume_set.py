@@ -23,7 +23,7 @@ KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
 
 ASIDE_PREFIX = "aside-"
-"""With an epoch, it names as a set's `base` the data of that epoch that a node has kept aside."""
+"""A `base` of `aside-EPOCH` names the data of that epoch that a node has kept aside."""
 
 MAX_HISTORY = 50
 """How many takeovers of a set are on record. Those without a loss are forgotten first."""

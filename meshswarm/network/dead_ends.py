@@ -28,7 +28,7 @@ class DeadEnds:
 
 
 def dead_ends(before: Outlook | None, after: Outlook) -> DeadEnds:
-    """Return the dead ends that are new. Without `before`, those are the ones of all lost tasks."""
+    """Return the dead ends that are new since `before`; if that is None, all lost tasks count."""
     running = {key for key, one in after.routes.tasks.items() if one.standing in _RUNNING}
     counted = _RUNNING if before else _RUNNING | {Standing.LOST}
     before = before or after

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 FROZEN_S = 7
-"""How long a node with volume sets may stand still. The next one must be back before a takeover."""
+"""How long a node with volume sets may be frozen. It must restart before a takeover."""
 
 
 def supply_home() -> None:
@@ -52,7 +52,7 @@ def is_supervised() -> bool:
 async def restart_if_frozen(is_needed: Callable[[], bool]) -> None:
     """Let systemd replace this process if it stands still while `is_needed`, until cancelled.
 
-    A new process costs no writes. A takeover would lose all since this one has stopped copying.
+    A new process costs no writes. A takeover would lose all writes since the freeze.
     """
     is_armed = False
     try:

@@ -243,8 +243,8 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     row = set_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
         raise Conflict(
-            f"{row.title} has no way back: that needs a lost node that works again, and tasks "
-            "that have not worked without it",
+            f"{row.title} has no takeover to undo: the lost node must be back, and the service "
+            "must not have worked since the takeover",
             hint="meshswarm volume aside ls",
         )
     kept, _ = await asides(client, view)

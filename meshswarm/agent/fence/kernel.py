@@ -77,9 +77,8 @@ class KernelFence:
                 f"add rule {table} {hook} {device} 1 accept",  # the index of loopback
                 f"add rule {table} {hook} jump gate",
             ]
-        lines.append(
-            f"add rule {table} postrouting tcp flags & rst == rst accept"
-        )  # it has no data
+        # A reset carries no data, so it may pass the fence.
+        lines.append(f"add rule {table} postrouting tcp flags & rst == rst accept")
         return "\n".join(lines)
 
     def remove(self) -> None:

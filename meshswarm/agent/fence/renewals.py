@@ -115,7 +115,7 @@ class Renewals:
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, self._failure)
 
     async def before_step(self, task_id: TaskId) -> None:
-        """Do the same for a container of the task's `pre_start`, if the task has a lease."""
+        """Give the fence a `pre_start` container that is about to start, if it has a lease."""
         if task_id in self._known:
             await self.before_start(self._records[task_id])
 

@@ -126,7 +126,7 @@ class AgentSessions:
 
     @property
     def _falls_behind(self) -> bool:
-        """Whether the others go on without this manager's disk. Its assignments would be stale."""
+        """Whether this follower's disk is stuck, so that its assignments would be stale."""
         core = self._driver.core
         return self._driver.fitness.is_stuck and core.leader not in (None, core.id)
 

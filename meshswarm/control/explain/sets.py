@@ -160,14 +160,14 @@ def weaknesses(view: View, row: VolumeSet) -> Iterator[str]:
     if row.policy.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
-            f"have served for {seconds(LEASE_S)}, so `max_loss` needs {seconds(LEAST_LOSS_S)}"
+            f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
         )
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
     if len(managers) < 3 and all(one.id != row.owner for one in managers):
         for node in (one for one in managers if row.standby(one.id)):
             yield (
                 f"the tasks with {row.title} stop while {node.name} is down, since it has both "
-                "their copy and the majority; use three managers"
+                "their copy and a vote that the majority needs; use three managers"
             )
 
 
@@ -222,7 +222,7 @@ def under_way(view: View, row: VolumeSet, takeover: Takeover) -> SetFinding:
 def if_silent(view: View, row: VolumeSet) -> str:
     """Return the future of a task whose set is on a silent node."""
     if is_deputised(view, row):
-        return "it runs on without its node"
+        return "it keeps running while its node is stopped"
     if is_lost(view, row.owner):
         return str(prospect_of(view, row))
     if takers := _takers(view, row):

@@ -285,7 +285,7 @@ def while_silent(view: View, node: Node, task: Task, now_ms: int) -> str:
             f", because {kept}" if kept else ", unless another node takes it first"
         )
     if node.restart_ms and node.state is NodeState.SUSPECT:
-        return f"its node is restarting, {'and it runs on meanwhile' if row else node.message}"
+        return f"its node is restarting, {'and the task keeps running' if row else node.message}"
     spec = running_spec(view, task)
     if waits := waits_there(view, task):
         return f"{said}; it goes on there when the node returns, because {waits}"

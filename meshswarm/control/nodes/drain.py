@@ -163,7 +163,7 @@ class _MoveLimits:
 
         A slot that has two live tasks does not get a third one.
         """
-        # Such a host cannot wait for turns, and starting first takes no task away.
+        # A sick or stopping host cannot wait for turns, and starting first takes no task away.
         hurries = not self._stops_first and is_evacuated(self._state.view, task)
         if (self._left < 1 and not hurries) or slot.surplus or obstacle(self._state.view, slot):
             return None

@@ -26,7 +26,7 @@ PATIENCE_MS = 300_000
 should not cost a copy of everything."""
 
 SHORT_PATIENCE_MS = 45_000
-"""The same for a standby whose host has shut down, or whose copy is stuck. A usual reboot is
+"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is
 shorter."""
 
 

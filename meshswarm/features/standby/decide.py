@@ -10,10 +10,10 @@ BEHIND_MS = 30_000
 """A copy that is older than this, or than the set's `max_loss_s`, is behind."""
 
 UNANSWERED_MS = 10_000
-"""A copy is behind after this time already if its owner does not answer."""
+"""If its owner does not answer, a copy is behind after this shorter time."""
 
 FROZEN_MS = 22_000
-"""How long a standby waits for a silent owner whose host answers, and starts its node again."""
+"""How long a standby waits for a silent owner that systemd is expected to restart."""
 
 
 def newest_copy(row: VolumeSet, snapshots: Collection[str]) -> str:

@@ -79,7 +79,7 @@ class Promises:
         self.is_vital: Callable[[], bool] = lambda: False
         """Returns whether the cluster can decide no takeover without this node's vote."""
         self.supervised: set[NodeId] = set()
-        """The owners that have said so."""
+        """The owners whose last question had `is_supervised` set."""
         if datagrams is not None:
             datagrams.on_message = self._receive
 
@@ -151,7 +151,7 @@ class Promises:
     def _may_promise(self, row: VolumeSet, question: Question) -> bool:
         """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover.
 
-        They get promises only while the last one of this process binds, so no offer was made.
+        This process's last promise must still be in force, which proves that it made no offer.
         """
         if row.takeover is None or not row.is_lost:
             return row.standby(self._me) is not None
