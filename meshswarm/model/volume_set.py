@@ -22,6 +22,9 @@ MAX_COPIES = 4
 KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
 
+WAY_BACK = "the way back"
+"""The cause of a return to the data that a lost owner has kept aside."""
+
 ASIDE_PREFIX = "aside-"
 """A `base` of `aside-EPOCH` names the data of that epoch that a node has kept aside."""
 

@@ -37,6 +37,7 @@ from meshswarm.store.lookups.volume_sets import (
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.volume_sets import AcceptLoss, MoveSet, ReturnSet, SeizeSet
+from meshswarm.store.versions import WITH_AILMENTS, is_earlier
 from meshswarm.store.view import View
 
 Step = Callable[[View, VolumeSet], str]
@@ -84,6 +85,11 @@ def switched(row: VolumeSet) -> Step:
             if now.last_switch and now.last_switch.kind is TakeoverKind.LOST and not row.is_lost:
                 said = losses.switched(view, now, now.last_switch)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
+            if row.moves_to not in (None, now.owner) and not row.is_lost:
+                where = name_of(view, now.owner)
+                raise MeshswarmError(
+                    f"{row.title} could not wait, and has moved to {where} instead"
+                )
             return ""
         if now.takeover is not None:
             is_stopped = now.takeover.is_stopped or now.is_lost
@@ -148,7 +154,7 @@ async def move(
     if detach:
         tell(accepted(row, "moving"))
     else:
-        await follow_switch(client, row, "moved", wait_s, tell)
+        await follow_switch(client, evolve(row, moves_to=target.id), "moved", wait_s, tell)
 
 
 def _check_move(view: View, row: VolumeSet, target: Node, *, force: bool) -> None:
@@ -203,6 +209,11 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     if row.takeover is not None and row.is_lost:
         command = AcceptLoss(id=row.id, takeover=row.takeover.number)
     elif row.owner in view.nodes and view.nodes[row.owner].sickness:
+        if is_earlier(view.nodes[row.owner], WITH_AILMENTS):
+            raise Conflict(
+                f"{owner} runs an earlier release, which cannot give {row.title} up while it is up",
+                hint=f"switch {owner} off, or: meshswarm volume move {volume} --to NODE",
+            )
         command = SeizeSet(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(

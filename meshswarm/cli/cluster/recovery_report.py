@@ -136,5 +136,6 @@ def _effects(own: str, others: Sequence[str]) -> Iterable[str]:
         )
         yield (
             "Do this only if they are lost for good, with their disks. After a restart or a broken "
-            "network the cluster continues by itself."
+            "network the cluster continues by itself. Make sure that their hosts are off, or a "
+            "database may serve there while its standby takes over."
         )

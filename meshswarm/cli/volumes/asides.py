@@ -52,7 +52,9 @@ def ls(
             Column("NAME", "name", is_kept=True),
             Column("VOLUMES", "volumes", is_kept=True),
             Column("NODE", "node", is_kept=True),
-            Column("SIZE", lambda row: size(row["size_bytes"])),
+            Column(
+                "SIZE", lambda row: None if row["size_bytes"] is None else size(row["size_bytes"])
+            ),
             Column("LAST WRITE", "last_write"),
             Column("SINCE", "since"),
         )

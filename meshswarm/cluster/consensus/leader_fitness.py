@@ -19,6 +19,7 @@ time to time, often together with the other hosts, so another leader would not h
 
 
 STUCK_S = 5.0
+"""How long a write to the log may take before the disk counts as hanging."""
 
 
 class Watched(Protocol):

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
 from meshswarm.formats.wording import count, listed, span
-from meshswarm.model.volume_set import LEASE_S, Offer, Switch, TakeoverKind, VolumeSet
+from meshswarm.model.volume_set import LEASE_S, WAY_BACK, Offer, Switch, TakeoverKind, VolumeSet
 from meshswarm.store.lookups.set_prospects import Prospect
 from meshswarm.store.lookups.volume_sets import copied_ms, way_back_of
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -39,10 +39,13 @@ def switched(view: View, row: VolumeSet, switch: Switch) -> str:
     names = (one.source_name for one in row.history if one.source == switch.target)
     target = next(filter(None, names), name_of(view, switch.target))
     if switch.kind is TakeoverKind.RESTORE:
-        data = "a snapshot" if source == target else f"the data that {target} had kept aside"
+        data = (
+            f"the data that {target} had kept aside" if switch.cause == WAY_BACK else "a snapshot"
+        )
         return f"{row.title} has returned to {data}"
     loss = f"with a loss of {writes_in_words(lost_ms_of(switch), switch.copied_ms)}"
-    loss = "without loss" if switch.lost_ms == 0 else loss
+    if switch.lost_ms == 0:
+        loss = "with all writes that had reached its disk" if switch.is_measured else "without loss"
     cause = f" ({switch.cause})" if switch.cause else ""
     return f"{target} has taken {row.title} over from {source}{cause}, {loss}"
 
@@ -57,7 +60,7 @@ def recent_losses(row: VolumeSet, now_ms: int) -> list[Switch]:
     """Return the takeovers of the last day that have lost writes and were not undone."""
     found: list[Switch] = []
     for one in row.history:
-        if one.kind is TakeoverKind.RESTORE and one.source != one.target:
+        if one.cause == WAY_BACK:
             found = found[:-1] if found and found[-1].source == one.target else found
         elif one.lost_ms != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
             found.append(one)

@@ -16,6 +16,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume_set import CopyState, Standby, VolumeSet
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
 from meshswarm.store.topics.volume_sets import SetStandbys
+from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"
 
@@ -71,6 +72,8 @@ def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[No
     taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
     left = [node for node in able if _is_fit(state, row, node)]
+    if _lacks_room_everywhere(view, row):
+        left = [node for node in left if row.standby(node.id)]
     managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
     vital = managers if len(managers) < 3 else set()
     best: list[Node] = []
@@ -86,6 +89,14 @@ def _chosen(state: PassState, row: VolumeSet, copies: Counter[NodeId]) -> set[No
     elif not whole.issuperset(node.id for node in best):
         chosen |= {one.node_id for one in present if one.state is not CopyState.COPYING}
     return {node_id for node_id in chosen if node_id is not None}
+
+
+def _lacks_room_everywhere(view: View, row: VolumeSet) -> bool:
+    """Return whether the replacement of a copy lacks room too, so that more would fill all
+    pools."""
+    nodes = (view.nodes.get(one.node_id) for one in row.standbys)
+    is_low = (node and is_open(node) and node.description.low_volume_pool for node in nodes)
+    return sum(map(bool, is_low)) > row.policy.copies
 
 
 def _is_fit(state: PassState, row: VolumeSet, node: Node) -> bool:

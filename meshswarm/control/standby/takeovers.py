@@ -155,13 +155,14 @@ def _switch_to_best(state: PassState, row: VolumeSet, takeover: Takeover) -> Non
 
 def best_offer(view: View, row: VolumeSet) -> tuple[NodeId, Offer] | None:
     """Return the standby with the newest copy among those that are up and have made an offer."""
+
+    def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
+        has_room = not view.nodes[node_id].description.low_volume_pool
+        return order_of(offer.snapshot)[:2], is_bearable(row, offer), has_room, node_id
+
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
-    return max(
-        up,
-        key=lambda one: (order_of(one[1].snapshot)[:2], is_bearable(row, one[1]), one[0]),
-        default=None,
-    )
+    return max(up, key=lambda one: worth(*one), default=None)
 
 
 def is_bearable(row: VolumeSet, offer: Offer) -> bool:
@@ -187,14 +188,23 @@ def _is_up(view: View, node_id: NodeId) -> bool:
 # --- a sick owner that cannot hand over ---------------------------------------------------------
 
 
-def _may_seize(view: View, row: VolumeSet) -> bool:
-    """Return whether the owner is so sick, and a standby so well, that it is worth a loss."""
+def _may_seize(view: View, row: VolumeSet, now_ms: int) -> bool:
+    """Return whether the owner is so sick, and a standby so well, that it is worth a loss.
+
+    A seizure ends tasks that may still serve, so it needs a copy that is likely to be bearable.
+    """
     owner = view.nodes[row.owner]
     is_ill = owner.is_sick_for_sets and not owner.suffers(AilmentKind.STOPPING)
-    nodes = (view.nodes[one.node_id] for one in takers_of(view, row))
+    nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
     has_heir = any(is_open(node) and not node.description.low_volume_pool for node in nodes)
     is_known = managers_know(view, WITH_AILMENTS) and not is_earlier(owner, WITH_AILMENTS)
     return is_ill and has_heir and is_known
+
+
+def _is_new(row: VolumeSet, standby: Standby, now_ms: int) -> bool:
+    """Return whether the copy is whole, or was so within half of `max_loss`."""
+    is_recent = now_ms - standby.since_ms < 1_000 * row.policy.max_loss_s / 2
+    return standby.state is CopyState.WHOLE or (standby.state is CopyState.BEHIND and is_recent)
 
 
 def _seize(state: PassState, row: VolumeSet) -> None:
@@ -243,16 +253,18 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     target = None if owner.suffers(AilmentKind.BROKEN_POOL) else target_of(view, row)
     if target is not None:
         state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target, cause=cause))
-    elif _is_crippled(view, row) and _may_seize(view, row):
+    elif _cannot_hand_over(view, row) and _may_seize(view, row, state.now_ms):
         _seize(state, row)
 
 
-def _is_crippled(view: View, row: VolumeSet) -> bool:
+def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
     """Return whether the owner can neither run the tasks nor bring a copy up to date."""
-    if view.nodes[row.owner].suffers(AilmentKind.BROKEN_POOL):
+    owner = view.nodes[row.owner]
+    if owner.suffers(AilmentKind.BROKEN_POOL):
         return True
     is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
-    return not is_copied and not can_start_sets(view, row.owner)
+    is_full = owner.suffers(AilmentKind.POOL) or owner.suffers(AilmentKind.DISK)
+    return not is_copied and (is_full or not can_start_sets(view, row.owner))
 
 
 def target_of(view: View, row: VolumeSet) -> NodeId | None:
@@ -261,10 +273,17 @@ def target_of(view: View, row: VolumeSet) -> NodeId | None:
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
-    is_able = can_run(members_of(view, row))
-    whole = (view.nodes.get(one.node_id) for one in row.standbys if one.state is CopyState.WHOLE)
-    able = (node.id for node in whole if node and is_open(node) and is_able(node))
-    return next((node_id for node_id in able if row.moves_to in (None, node_id)), None)
+    is_able, owner = can_run(members_of(view, row)), view.nodes[row.owner]
+    # A copy that is behind may still catch up once the tasks have stopped.
+    is_last_chance = owner.is_shutting_down or (owner.suffers(AilmentKind.LINK) and not row.failure)
+    states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
+    copies = (one for state in states for one in row.standbys if one.state is state)
+    nodes = (view.nodes.get(one.node_id) for one in copies)
+    able = [node.id for node in nodes if node and is_open(node) and is_able(node)]
+    if row.moves_to in able:
+        return row.moves_to
+    takes_any = row.moves_to is None or owner.is_sick_for_sets or owner.is_shutting_down
+    return able[0] if able and takes_any else None
 
 
 def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
@@ -275,7 +294,7 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     allowed_ms = STALL_MS + round(1_000 * grace_s)
     standby = row.standby(target)
     is_move = takeover.kind is TakeoverKind.PLANNED
-    may_seize = is_move and _may_seize(view, row)
+    may_seize = is_move and _may_seize(view, row, state.now_ms)
     if may_seize and not takeover.snapshot:
         is_lossy = view.nodes[row.owner].suffers(AilmentKind.LINK)
         allowed_ms = (LOSSY_MS if is_lossy else SICK_MS) + round(1_000 * grace_s)

@@ -1,13 +1,15 @@
 """A set leaves a sick owner, without loss if it can, and each loss stays on record."""
 
 import pytest
+from attrs import evolve
 
 from meshswarm.cli.doctor.data_checks import check_services
 from meshswarm.control.explain.sets import findings, set_changes
 from meshswarm.control.explain.why import why
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_set import CopyState
+from meshswarm.model.volume_set import CopyState, PoolFacts
+from meshswarm.store.commands import RegisterNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.volume_sets import (
     MoveSet,
@@ -15,9 +17,10 @@ from meshswarm.store.topics.volume_sets import (
     ReportLastWrite,
     ReturnSet,
     SeizeSet,
+    SetStandbys,
 )
 from meshswarm.store.view import View
-from tests.support.set_world import A, B, C, SetWorld, standby_report, stateful
+from tests.support.set_world import A, B, C, SetWorld, pooled, standby_report, stateful
 
 COPIED_MS = 1_700_000_000_000
 
@@ -191,3 +194,66 @@ def test_there_is_no_way_back_once_the_service_has_worked():
     crash(world, 2)
     assert "--back" not in str(summary(world))
     assert world.propose(ReturnSet(id=world.row.id, epoch=1)).error is not None
+
+
+def fall_behind(world, node=B):
+    world.do(standby_report(world.row, node.id, CopyState.BEHIND, obstacle="no answer"))
+
+
+def with_a_copy_behind():
+    world = SetWorld.with_db()
+    world.slow.add(C.id)
+    fall_behind(world)
+    return world
+
+
+@pytest.mark.parametrize("kind", [AilmentKind.ENGINE, AilmentKind.POOL, AilmentKind.DISK])
+@pytest.mark.parametrize(("behind_ms", "is_seized"), [(1_000, True), (600_000, False)])
+def test_tasks_are_cut_off_only_for_a_copy_that_may_take_over(kind, behind_ms, is_seized):
+    world = with_a_copy_behind()
+    world.wait(behind_ms)
+    world.sicken(A, kind)
+    assert is_seized == world.row.is_seized
+
+
+def test_a_host_that_shuts_down_hands_over_to_a_copy_that_is_behind():
+    world = with_a_copy_behind()
+    world.do(AnnounceShutdown(node_id=A.id, incarnation=A.incarnation))
+    hand_over(world, B)
+    assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
+
+
+def test_a_sick_owner_does_not_wait_for_the_target_of_a_move():
+    world = SetWorld.with_db()
+    world.slow.add(C.id)
+    world.do(MoveSet(id=world.row.id, node_id=C.id))
+    world.sicken(A, AilmentKind.ENGINE)
+    hand_over(world, B)
+    assert {"db.1": "b"} == world.running()
+
+
+def test_a_set_that_lacks_room_everywhere_does_not_fill_all_pools():
+    nodes = [pooled(name) for name in "abcde"]
+    world = SetWorld(*nodes)
+    world.deploy(stateful("db", "data"))
+    world.slow |= {node.id for node in nodes}
+    for node in nodes[1:3]:
+        low = evolve(node.description, volume_pool=PoolFacts(low_space="little room"))
+        same = {key: getattr(node, key) for key in ("name", "role", "address", "incarnation")}
+        world.do(RegisterNode(node_id=node.id, labels={}, description=low, **same))
+        fall_behind(world, node)
+    assert "bc" == world.standbys()
+
+
+def test_the_way_back_ends_the_loss_also_where_the_set_has_moved_back_before():
+    world = after_a_power_cut()
+    come_back(world)
+    world.do(SetStandbys(id=world.row.id, node_ids=(A.id,)))
+    crash(world, 4)
+    hand_over(world, A)
+    crash(world, 2)
+
+    world.do(ReturnSet(id=world.row.id, epoch=1))
+
+    assert "loss" not in str(summary(world))
+    assert "had kept aside" in str(list(set_changes(View(), world.view, world.row)))

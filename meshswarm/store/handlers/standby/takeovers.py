@@ -15,6 +15,7 @@ from meshswarm.model.volume_set import (
     ASIDE_PREFIX,
     LEASE_S,
     MAX_HISTORY,
+    WAY_BACK,
     Offer,
     Standby,
     Switch,
@@ -96,7 +97,9 @@ def go_back(transaction: Transaction, command: ReturnSet) -> Effects:
     if lost is None or lost.epoch != command.epoch or is_being_restored(view, row):
         raise Conflict(f"{row.title} cannot return to that data now", hint="meshswarm volume ls")
     aside = f"{ASIDE_PREFIX}{lost.epoch}"
-    return _begin(transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=aside)
+    return _begin(
+        transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=aside, cause=WAY_BACK
+    )
 
 
 def close_way_back(transaction: Transaction, command: CloseWayBack) -> Effects:

@@ -12,6 +12,7 @@ KEPT_EVENTS = 256
 """How many events an engine remembers until it is restarted (moby, daemon/events)."""
 
 JUST_NOW_S = 30.0
+"""An end is taken as the container's own if a busy engine has forgotten it within this time."""
 
 _ENDING = {signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM}
 

@@ -190,7 +190,7 @@ class BtrfsPool:
         """Raise unless the bytes fit. Some room is spared for the tasks that write to this pool."""
         await self._grow(more_bytes)
         if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
-            raise Conflict(f"there is no room for {what}", hint="see `meshswarm help standby`")
+            raise Conflict(f"there is no room for {what}", hint="see `meshswarm help sick-hosts`")
 
     async def _remove(self) -> None:
         """Remove the pool if it is empty and unused. Later users wait, and create it again."""

@@ -10,6 +10,7 @@ FULL_BYTES, FULL_S = 32 << 20, 3.0
 """A pool is full once it has had less room for this time. Deleted snapshots free theirs late."""
 
 HANGS_S = 20.0
+"""A pool is broken if a small write takes longer. A busy disk may need many seconds."""
 
 FULL = Ailment(AilmentKind.POOL, "its volume pool is full")
 HANGING = Ailment(AilmentKind.POOL, "its volume pool does not answer")
