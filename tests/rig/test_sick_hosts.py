@@ -131,7 +131,7 @@ STAYING = {
     "engine restarted": Row("systemctl restart docker; sleep 15", "true"),
     "live-restore": Row(
         LIVE_RESTORE.format('s/^{/{"live-restore":true,/')
-        + "; systemctl reload docker; sleep 35; systemctl stop docker docker.socket; sleep 35",
+        + "; sleep 35; systemctl stop docker docker.socket; sleep 35",
         f"{START_ENGINE}; " + LIVE_RESTORE.format('s/"live-restore":true,//'),
     ),
     "restart fails": Row(

@@ -25,7 +25,7 @@ from meshswarm.model.task import Reason
 TICK_S = 1.0
 """Times are counted in ticks, so that a pause of this process is not blamed on the engine."""
 
-ASK_TICKS = 2
+ASK_TICKS, TRAITS_TICKS = 2, 30
 SICK_TICKS = 10
 """An engine is sick after this many ticks without an answer. A restart takes fewer."""
 
@@ -68,6 +68,7 @@ class Pulse:
         self._crashes.append(self._tick)
 
     async def _keep_asking(self) -> None:
+        read_at = 0
         while True:
             self._asked_at = self._tick if self._asked_at is None else self._asked_at
             is_thorough = self.is_doubted
@@ -77,6 +78,10 @@ class Pulse:
                 )
                 self._asked_at = None
                 self.is_doubted &= not is_thorough
+                if self._tick - read_at >= TRAITS_TICKS:
+                    read_at = self._asked_at = self._tick
+                    await self._questions.run(self._engine.read_traits)
+                    self._asked_at = None
             await asyncio.sleep(TICK_S * (ASK_TICKS if self._asked_at is None else 1))
 
     async def _judge(self) -> None:

@@ -52,9 +52,14 @@ class EngineConnection:
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             client.ping()
 
+    def read_traits(self) -> None:
+        """Read the engine's abilities again, since a reload of its settings may change them."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            self._traits = traits_of(client.info(), client.api_version)
+
     @property
     def restores_live(self) -> bool:
-        """Return whether the engine had `live-restore` when it was last connected."""
+        """Return whether the engine had `live-restore` when it was last asked."""
         return self._traits.restores_live
 
     def traits(self) -> Traits:
