@@ -140,7 +140,14 @@ STAYING = {
     ),
 }
 
-IN_CI = ("engine stopped", "node stopped", "overlay cut", "pool with I/O errors", "node frozen")
+IN_CI = (
+    "engine stopped",
+    "node stopped",
+    "overlay cut",
+    "pool with I/O errors",
+    "node frozen",
+    "restart fails",
+)
 
 
 def cases(table):

@@ -19,7 +19,7 @@ from meshswarm.agent.fence.host_fence import HostFence
 from meshswarm.agent.fence.interface import Fence, Leased
 from meshswarm.agent.fence.watchdog import detach
 from meshswarm.agent.network.netserver.directory import Directory
-from meshswarm.agent.network.netserver_client import SCOPED, start_apart
+from meshswarm.agent.network.netserver_client import start_apart
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.saved.last_contact import ContactFile
 from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
@@ -33,6 +33,10 @@ from meshswarm.model.volume_set import VolumeSet
 log = logging.getLogger(__name__)
 
 ROUND_S = 1.0
+
+_SCOPED = ("systemd-run", "--scope", "--quiet", "--collect", "--description=meshswarm's deputy")
+"""The scope must not be ordered with the node's unit, or its start would wait for the node's
+end."""
 
 
 @frozen(kw_only=True)
@@ -80,14 +84,13 @@ def dismiss(data_dir: Path) -> None:
 def appoint(data_dir: Path, charge: Charge, keys: KeyPair) -> None:
     """Start a deputy, which begins its work when this process ends. Blocks."""
     directory = Directory(data_dir, "deputy")
-    scoped = (*SCOPED, "--description=deputy of a stopped meshswarm node")
     try:
         directory.path.mkdir(mode=0o700, exist_ok=True)
         with os.fdopen(memfd_create("charge", 0), "w+b", 0) as file:
             file.write(codec.encode((charge, keys), tuple[Charge, KeyPair]))
             arguments = (str(data_dir.absolute()), str(file.fileno()), str(os.getpid()))
             command = [sys.executable, "-P", "-m", __name__, *arguments]
-            start_apart(command, [file.fileno()], directory, scoped)
+            start_apart(command, [file.fileno()], directory, _SCOPED)
     except (OSError, subprocess.SubprocessError) as error:
         log.warning("tasks with a standby stop unless this node returns soon: %s", error)
 
