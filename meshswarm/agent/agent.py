@@ -143,6 +143,7 @@ class Agent:
 
     def _open_to_features(self) -> None:
         self.symptoms = SymptomReporter(self.identity, self.session.propose)
+        self.symptoms.on_change = self.session.describe_again
         if (docker := self.runtimes.get(RuntimeKind.DOCKER)) is not None:
             self.symptoms.sources.append(lambda: docker.board.ailment)
         if self.traffic is not None:

@@ -120,8 +120,8 @@ def fenced(record: TaskRecord, held: Held | None, now_ms: int) -> TaskStatus:
     assert record.assignment is not None
     after_s = record.assignment.spec.stop_after_s
     message = f"its node stopped it: no manager knew of its node for {after_s or 0:g} s"
-    if record.assignment.task.ending is Reason.VOLUME_TRANSFER:
-        message = "its node cut it off, so that its volumes can move"
+    if record.assignment.volume_set:
+        message = "its node cut it off, since another node might take its volumes over"
     return terminal(record, TaskState.SHUTDOWN, Reason.FENCED, message, held, now_ms)
 
 

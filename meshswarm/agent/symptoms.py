@@ -26,6 +26,7 @@ class SymptomReporter:
     def __init__(self, me: AgentIdentity, propose: Callable[[Command], Awaitable[None]]) -> None:
         self.sources: list[Callable[[], Ailment | None]] = []
         self.of_links: Callable[[], Symptoms] = Symptoms
+        self.on_change: Callable[[], None] = lambda: None
         self._me, self._propose = me, propose
         self._reported: Symptoms | None = Symptoms()
         """None if the last report may or may not be in the log."""
@@ -49,6 +50,7 @@ class SymptomReporter:
                 return
             for one in ailments if self._reported is not None else ():
                 log.warning("this node cannot serve its tasks: %s", one.message)
+            self.on_change()
             self._reported = None
             await self._propose(
                 ReportSymptoms(node_id=me.node_id, incarnation=me.incarnation, symptoms=symptoms)

@@ -270,6 +270,37 @@ def test_the_database_stays_and_loses_nothing(site, name):
         assert 1 == len({one.server for one in writer.confirmed})
 
 
+@pytest.mark.long
+def test_the_database_serves_on_while_all_nodes_are_stopped(site):
+    home, servers = owner(site), list(site.servers.values())
+    with Writer([home.address], answer_s=2).writing() as writer:
+        more_writes(writer)
+        try:
+            for one in servers:
+                one.run("systemctl stop --no-block meshswarm")
+            home.run("sleep 40")
+            more_writes(writer)
+        finally:
+            for one in servers:
+                one.run("systemctl start meshswarm")
+    assert 1 == len({one.server for one in writer.confirmed})
+
+
+@pytest.mark.long
+def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_is(site):
+    home = owner(site)
+    (name,) = (one["node"] for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
+    with Writer([home.address], answer_s=2).writing() as writer:
+        more_writes(writer)
+        try:
+            site[name].run("systemctl stop docker docker.socket")
+            site.try_("volume", "move", "t_data", "--to", name, "--timeout", "20")
+            more_writes(writer)
+            assert (home, []) == (owner(site), lost_writes(home, writer))
+        finally:
+            site[name].run(START_ENGINE)
+
+
 @pytest.mark.parametrize("name", cases(MOVING))
 def test_the_database_leaves_and_its_clients_find_out(site, name):
     row, sick = MOVING[name], owner(site)

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from meshswarm import __version__
+from meshswarm.agent.init_system import is_stopped_for_good
 from meshswarm.agent.network.netserver import messages
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
@@ -158,6 +159,8 @@ def start_apart(
         )
         done = None
         if "NOTIFY_SOCKET" in os.environ and os.geteuid() == 0:  # systemd runs the node
+            if is_stopped_for_good():  # an ordered scope would wait for the node's end
+                scoped = [one for one in scoped if not one.startswith("--property=Before")]
             try:
                 done = run([*scoped, *command])
             except (FileNotFoundError, subprocess.CalledProcessError) as error:

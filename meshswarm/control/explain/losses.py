@@ -75,8 +75,10 @@ def loss_sentence(view: View, row: VolumeSet, now_ms: int) -> str:
     said = switched(view, row, last)
     if names := users_of(view, row):
         works = working_since_ms(view, row, now_ms) is not None
+        is_cause = last is row.last_switch and not row.takeover and (works or row.way_back)
         verbs = ("works again", "work again") if works else ("is down", "are down")
-        said = f"{listed(names, most=3)} {verbs[len(names) > 1]}: {said}"
+        link = ":" if is_cause else f"; earlier, at {_time(last.at_ms)},"
+        said = f"{listed(names, most=3)} {verbs[len(names) > 1]}{link} {said}"
     if earlier:
         said += f"; {count(len(earlier), 'earlier takeover')} of the last day lost writes too"
     return said
@@ -86,14 +88,16 @@ def way_back(view: View, row: VolumeSet) -> Prospect | None:
     """Return how to undo a takeover after which the tasks fail; None if that does not apply."""
     if (lost := way_back_of(view, row)) is None or not is_failing(view, row):
         return None
-    text = f"{name_of(view, lost.source)} is back with its own data; to return to that"
+    text = (
+        f"{name_of(view, lost.source)} is back with its own data, to which {row.title} can return"
+    )
     return Prospect(text, f"meshswarm volume takeover {min(row.volumes)} --back")
 
 
 def return_in_words(view: View, row: VolumeSet, lost: Switch) -> str:
     """Return what the way back gives up."""
     return (
-        f"{row.title} returns to the data that {name_of(view, lost.source)} had at "
+        f"{row.title} returns to the data that {name_of(view, lost.source)} had before "
         f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "
         "keeps them aside"
     )

@@ -135,7 +135,7 @@ def _of_loss(view: View, row: VolumeSet, last: Switch, now_ms: int) -> SetFindin
     text, source = loss_sentence(view, row, now_ms), name_of(view, last.source)
     if last.is_measured or (can_start_sets(view, last.source) and not last.epoch):
         text += f"; {source} keeps the lost writes aside unless you remove them"
-    elif last.source in view.nodes:
+    elif last.source in view.nodes and not can_start_sets(view, last.source):
         text += f"; once {source} works again, it corrects that figure and keeps the writes aside"
     is_new = now_ms < last.at_ms + LOSS_ALERT_MS
     alert, command = AlertKind.WRITES_LOST if is_new else None, "meshswarm volume aside ls"
@@ -149,7 +149,7 @@ def _of_sick_owner(view: View, row: VolumeSet) -> Iterator[SetFinding]:
         return
     said = f"{row.title} is still on {owner.name}, although {owner.sickness}"
     if takers := _takers(view, row):
-        text = f"{said}; to start from the copy on {takers}, which may lose writes"
+        text = f"{said}; the copy on {takers} can take over, but may lack writes"
         yield SetFinding(volume, text, f"meshswarm volume takeover {volume}")
     else:
         yield SetFinding(volume, f"{said}: no node that could run it has a whole copy")

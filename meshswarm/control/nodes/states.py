@@ -12,6 +12,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.nodes.mass_outage import Silence, Storm, is_held, latest_return_ms, storm_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.ids import NodeId
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.store.commands import SetNodeState
 from meshswarm.store.versions import WITH_RESTARTS, is_earlier
@@ -113,6 +114,8 @@ def _restarts(silence: Silence) -> SetNodeState | None:
     """Return the state of a node that is restarting; None if its row says so already."""
     node, borne_s = silence.node, silence.borne_ms / 1_000
     message = f"back soon; its tasks are replaced after {borne_s:g} s of silence"
+    if node.suffers(AilmentKind.STOPPING):
+        message = message.removeprefix("back soon; ")
     if node.is_shutting_down:
         message = f"its host has shut down; it counts as down after {borne_s:g} s of silence"
     if (node.state, node.message) == (NodeState.SUSPECT, message):

@@ -16,11 +16,12 @@ from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.port_clashes import needs_forwarding, taken_port
 from meshswarm.formats.wording import size
+from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
 from meshswarm.model.placement import Affinity
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
-from meshswarm.model.service import Comparison, Constraint, TaskSpec
+from meshswarm.model.service import Comparison, Constraint, RuntimeKind, TaskSpec
 from meshswarm.store.versions import WITH_FOLDERS, WITH_NETWORKS, is_earlier
 
 MAX_REASONS = 6
@@ -88,6 +89,8 @@ def offers_runtime(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
     """Refuse a node that does not offer the task's runtime."""
     if spec.runtime in node.description.runtimes:
         return None
+    if spec.runtime is RuntimeKind.DOCKER and node.suffers(AilmentKind.ENGINE):
+        return Refusal(one="has", many="have", rest="no engine that answers")
     return Refusal(one="does", many="do", rest=f"not offer the {spec.runtime.value} runtime")
 
 

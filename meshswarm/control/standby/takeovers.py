@@ -57,6 +57,9 @@ period. Then it is fenced."""
 PAUSE_MS = 300_000
 """The time after a failed takeover before the leader stops the tasks for another one."""
 
+TOGETHER_MS = 2_000
+"""How long the sets of a stopping node stay, in case its standbys are being stopped too."""
+
 OFFERS_MS = 20_000
 """How long a takeover whose loss a user has accepted waits for the offers of newer copies."""
 
@@ -73,7 +76,9 @@ def sets_rest(state: PassState) -> bool:
         row.takeover or row.failure or row.way_back or any(one.obstacle for one in row.standbys)
         for row in view.volume_sets.values()
     )
-    return not is_timed and all(node.state in ANSWERING for node in view.nodes.values())
+    return not is_timed and all(
+        x.state in ANSWERING and not x.ailments for x in view.nodes.values()
+    )
 
 
 def drive_takeovers(
@@ -239,12 +244,14 @@ def _plan(state: PassState, row: VolumeSet) -> None:
     owner, cause = view.nodes[row.owner], cause_to_leave(view, row, state.now_ms)
     if row.moves_to is None and not cause and not is_unsuited(view, row):
         return
-    if row.moves_to is not None and is_lost(view, row.moves_to):
-        message = f"{name_of(view, row.moves_to)} went down"
-        state.do(CancelTakeover(id=row.id, takeover=0, message=message))
+    if row.moves_to is not None and not can_start_sets(view, row.moves_to):
+        state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
-    is_news = any(one.event == SICK and one.at_ms > row.failed_ms for one in owner.events)
-    is_urgent = owner.is_shutting_down or (is_news and owner.is_sick_for_sets)
+    sick_ms = max((one.at_ms for one in owner.events if one.event == SICK), default=0)
+    if owner.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
+        state.wake(sick_ms + TOGETHER_MS)
+        return
+    is_urgent = owner.is_shutting_down or (sick_ms > row.failed_ms and owner.is_sick_for_sets)
     if row.failure and not is_urgent and state.now_ms < row.failed_ms + PAUSE_MS:
         state.wake(row.failed_ms + PAUSE_MS)
         return
@@ -255,6 +262,10 @@ def _plan(state: PassState, row: VolumeSet) -> None:
         state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target, cause=cause))
     elif _cannot_hand_over(view, row) and _may_seize(view, row, state.now_ms):
         _seize(state, row)
+
+
+def _dropped_out(view: View, target: NodeId) -> str:
+    return f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is sick'}"
 
 
 def _cannot_hand_over(view: View, row: VolumeSet) -> bool:
@@ -302,13 +313,12 @@ def _hand_over(state: PassState, row: VolumeSet, takeover: Takeover) -> None:
     if is_late and may_seize:
         _seize(state, row)
         return
-    if is_late or not can_start_sets(view, target):
+    is_able = can_start_sets(view, target) and not view.nodes[target].suffers(AilmentKind.STOPPING)
+    if is_late or not is_able:
         why = row.obstacle or (standby.obstacle if standby else "")
         message = f"it did not end within {span(allowed_ms)}{why and f': {why}'}"
-        if not can_start_sets(view, target):
-            message = (
-                f"{name_of(view, target)} {'went down' if is_lost(view, target) else 'is sick'}"
-            )
+        if not is_able:
+            message = _dropped_out(view, target)
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)

@@ -51,6 +51,7 @@ def crash(world, times):
 def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
     world = SetWorld.with_db()
     world.sicken(A, kind)
+    world.wait(2_000)
     hand_over(world, B)
     assert ({"db.1": "b"}, "c") == (world.running(), world.standbys())
     assert 0 == world.row.last_switch.lost_ms
@@ -168,7 +169,8 @@ def test_the_loss_is_corrected_on_the_return_and_outlasts_a_move():
 
     (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
     assert summary(world)[0] == str(alert)
-    assert alert.text.startswith(said.format("1.5 s"))
+    assert alert.text.startswith("db works again; earlier, at ")
+    assert "from a, with a loss of at most 1.5 s of writes" in alert.text
     events = [word for _, word, _ in set_changes(View(), world.view, world.row)]
     assert ["taken over", "moved"] == events[:2]
 
@@ -257,3 +259,25 @@ def test_the_way_back_ends_the_loss_also_where_the_set_has_moved_back_before():
 
     assert "loss" not in str(summary(world))
     assert "had kept aside" in str(list(set_changes(View(), world.view, world.row)))
+
+
+def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
+    world = SetWorld.with_db()
+    world.slow.add(C.id)
+    world.sicken(A, AilmentKind.STOPPING)
+    world.wait(1_000)
+    world.sicken(B, AilmentKind.STOPPING)
+    world.wait(5_000)
+    assert ({"db.1": "a"}, 0) == (world.running(), world.row.takeovers)
+
+
+def test_a_set_returns_by_itself_if_its_new_owner_fails_before_the_first_copy():
+    world = SetWorld.with_db()
+    world.do(MoveSet(id=world.row.id, node_id=B.id))
+    hand_over(world, B)
+    world.sicken(B, AilmentKind.BROKEN_POOL)
+    fence(world)
+
+    world.do(standby_report(world.row, A.id, takeover=2, snapshot=world.row.base))
+
+    assert {"db.1": "a"} == world.running()

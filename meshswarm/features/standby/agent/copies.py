@@ -70,6 +70,8 @@ class Copies:
         self._copies: dict[str, _Copy] = {}
         self.hears_host: Callable[[NodeId], bool] = lambda node_id: False
         """Returns whether a node's host answers, whatever the node itself does."""
+        self.unfit: Callable[[], str] = str
+        """Returns why this node could start no task right now, before the leader knows it."""
 
     def _copy(self, row: VolumeSet) -> _Copy:
         if row.id not in self._copies or self._copies[row.id].revision != row.revision:
@@ -183,6 +185,7 @@ class Copies:
         doubt = copy.unanswered if lag_ms > decide.UNANSWERED_MS else ""
         if (low := self._pool.facts.low_space) and state is not CopyState.COPYING:
             doubt = f"it may lack the room to run, since {low}"
+        doubt = self.unfit() or doubt
         if doubt and state is CopyState.WHOLE:
             state = CopyState.BEHIND
         obstacle = copy.obstacle or doubt
@@ -205,7 +208,7 @@ class Copies:
         takeover = row.takeover
         if row.is_lost:
             return "" if self._awaits_owner(row) else decide.newest_copy(row, have)
-        if takeover is None or takeover.kind is not TakeoverKind.PLANNED:
+        if takeover is None or takeover.kind is not TakeoverKind.PLANNED or self.unfit():
             return ""
         needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""

@@ -33,6 +33,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.registry import NeededImage
+from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.assignments import SetAssignment
@@ -99,6 +100,7 @@ class SetKeeper:
         self._pool = pool
         self._owner = Owner(me, pool, lambda: self._saved, host.wall_ms)
         self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
+        self._copies.unfit = self._why_unfit
         if agent.traffic is not None:
             self._copies.hears_host = agent.traffic.hears
         serve_call(agent.endpoint, POLL, self._owner.answer_poll)
@@ -144,6 +146,10 @@ class SetKeeper:
     def owns_any(self) -> bool:
         """Return whether this node owns a set that has a standby."""
         return any(row.owner == self._me and row.standbys for row in self._latest.values())
+
+    def _why_unfit(self) -> str:
+        engine = self._agent.runtimes.get(RuntimeKind.DOCKER)
+        return "its engine does not answer" if engine and engine.board.silence else ""
 
     def charge(self) -> Charge:
         """Return what a deputy needs to stand in for this node."""

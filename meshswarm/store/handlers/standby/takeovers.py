@@ -240,14 +240,17 @@ def _offer(view: View, row: VolumeSet, command: ReportStandby) -> Offer | None:
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
     if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
-    if command.age_ms is None:
+    age_ms, last = command.age_ms, row.last_switch
+    if age_ms is None and snapshot == row.base and last is not None and last.epoch:
+        age_ms = view.clock_ms - last.at_ms  # the owner has begun with this very snapshot
+    if age_ms is None:
         return Offer(snapshot=snapshot)
     lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
     owner = view.nodes.get(row.owner)
     if owner is not None and owner.restart_ms and not owner.is_shutting_down:
         # Its node has ended on purpose, and has left the tasks running with a longer lease.
         lived_until_ms += owner.restart_ms + round(1_000 * LEASE_S)
-    lacks_ms = lived_until_ms + takeover.unheard_ms - (view.clock_ms - command.age_ms)
+    lacks_ms = lived_until_ms + takeover.unheard_ms - (view.clock_ms - age_ms)
     return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
 
 
