@@ -253,6 +253,10 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     view = await client.read(*TABLES)
     row = set_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
+        for one in (one for one in row.history if row.way_back and one.epoch == row.way_back):
+            if is_lost(view, one.source):
+                message = f"the earlier data of {row.title} is on {one.source_name}, which is down"
+                raise Conflict(message, hint="start that host, and try again")
         raise Conflict(
             f"{row.title} has no takeover to undo: the lost node must be back, and the service "
             "must not have worked since the takeover",
