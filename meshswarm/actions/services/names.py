@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 from meshswarm.actions.stacks.folder import Folder, find_folder
 from meshswarm.errors import Conflict, NotFound
+from meshswarm.model.job import Job
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
@@ -45,6 +46,11 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
         )
     here.is_source(view)
     return f"{here.stack}_{text}" if stacks else text
+
+
+def find_job(view: View, text: str) -> Job:
+    """Return the job that `text` means. Raises like `full_name`."""
+    return view.find_job(full_name(view, text))
 
 
 def _stacks_with(view: View, name: str) -> Iterator[str]:

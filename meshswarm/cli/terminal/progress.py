@@ -58,16 +58,15 @@ def printing(options: Options) -> Iterator[Tell]:
 
 
 def act(
-    options: Options,
-    action: Action,
-    listing: str = "meshswarm service ls",
+    options: Options, action: Action, listing: str = "meshswarm service ls", goes_on: str = ""
 ) -> None:
-    """Connect, and run an action with its output. After Ctrl-C, name the `listing` that goes on."""
+    """Connect, and run an action with its output. After Ctrl-C, say what `goes_on`, or where."""
     try:
         with printing(options) as tell:
             ask(options, lambda client: action(client, tell=tell))
     except KeyboardInterrupt:
-        say(f"interrupted: the cluster completes the change; `{listing}` shows how far")
+        goes_on = goes_on or f"the cluster completes the change; `{listing}` shows how far"
+        say(f"interrupted: {goes_on}")
         raise typer.Exit(130) from None
 
 
