@@ -1,9 +1,18 @@
 """Decide for which stacks the name of a pushed image holds."""
 
+import re
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from meshswarm.actions.events import Accepted, Tell
 from meshswarm.client import Client
-from meshswarm.errors import Denied
+from meshswarm.errors import Denied, Invalid, NotFound
 from meshswarm.model.access import AccessRole, Need, check_role
-from meshswarm.store.view import View
+from meshswarm.model.image import familiar
+from meshswarm.store.lookups.names import meant
+from meshswarm.store.topics.images import RemoveImage
+from meshswarm.store.view import Table, View
 
 
 def scope_of(client: Client, view: View, stack: str) -> str:
@@ -25,3 +34,37 @@ def scope_of(client: Client, view: View, stack: str) -> str:
         f"{member.name} may only change the images of {', '.join(stacks)}",
         hint=f"name one of these stacks: --stack {stacks[0]}",
     )
+
+
+async def remove(
+    client: Client, names: Sequence[str], stack: str, tell: Tell, *, force: bool
+) -> None:
+    """Remove these names from the scope, and report each effect at once."""
+    view = await client.read(Table.IMAGES, Table.MEMBERS)
+    scope = scope_of(client, view, stack)
+    for command in dict.fromkeys(removal(view, name, scope) for name in names):
+        tell(Accepted((await client.propose(evolve(command, force=force))).effects))
+
+
+def removal(view: View, text: str, stack: str) -> RemoveImage:
+    """Return the command that removes a name, or the image whose digest begins with `text`."""
+    names = [one for image in view.images.values() for one in image.names if one.is_current]
+    stacks = sorted(one.stack for one in names if one.name == familiar(text))
+    if stack in stacks:
+        return RemoveImage(name=text, stack=stack)
+    if len(stacks) == 1 and not stack:
+        return RemoveImage(name=text, stack=stacks[0])
+    if stacks:
+        owners = ", ".join(f"stack {one}" if one else "all stacks" for one in stacks)
+        raise NotFound(
+            f"image {text} was pushed for {owners}",
+            hint=None if stack else f"meshswarm image rm {text} --stack {stacks[0]}",
+        )
+    digits = text.removeprefix("sha256:")
+    found = [one for one in view.images if one.startswith(f"sha256:{digits}")]
+    if not found or not re.fullmatch("[0-9a-f]{4,}", digits):
+        hint = meant(text, {one.name for one in names}, "meshswarm image ls")
+        raise NotFound(f"the cluster has no image {text!r}", hint=hint)
+    if len(found) > 1:
+        raise Invalid(f"{len(found)} digests begin with {text}", hint="give more of the digest")
+    return RemoveImage(name=found[0], stack=stack if view.images[found[0]].manifest.files else "")

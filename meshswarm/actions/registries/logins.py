@@ -16,7 +16,7 @@ from meshswarm.model.registry import (
 from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.registries import PutRegistryLogin
+from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.view import Table
 
 
@@ -75,3 +75,8 @@ async def _tried(
         return RegistryAnswer(Verdict.NO_ANSWER, error.message)
     answer: RegistryAnswer = codec.structure(reply.body, RegistryAnswer, lenient=True)
     return answer
+
+
+async def remove_login(client: Client, host: str) -> Outcome:
+    """Remove the cluster's login for a registry."""
+    return await client.propose(RemoveRegistryLogin(host=host))

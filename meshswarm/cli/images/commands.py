@@ -4,12 +4,11 @@ from functools import partial
 from typing import Annotated
 
 import typer
-from attrs import evolve
 
-from meshswarm.actions.events import warning
-from meshswarm.actions.images.scope import scope_of
+from meshswarm.actions.events import Accepted, Event, warning
+from meshswarm.actions.images.scope import remove, scope_of
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.images.rows import images, overruled, removal
+from meshswarm.cli.images.rows import images, overruled
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Output, Stale, options_of
@@ -150,14 +149,11 @@ def rm(
     """
     options, rows = options_of(ctx, output), []
 
-    async def work(client: Client) -> None:
-        view = await client.read(Table.IMAGES, Table.MEMBERS)
-        scope = scope_of(client, view, stack or "")
-        for command in dict.fromkeys(removal(view, name, scope) for name in names):
-            for name, effect in (await client.propose(evolve(command, force=force))).effects:
-                rows.append({"name": name, "effect": str(effect)})
-                if not options.wants_document:
-                    print(f"{name} {effect}")
+    def tell(event: Event) -> None:
+        for name, effect in event.effects if isinstance(event, Accepted) else ():
+            rows.append({"name": name, "effect": str(effect)})
+            if not options.wants_document:
+                print(f"{name} {effect}")
 
-    ask(options, work)
+    ask(options, lambda client: remove(client, names, stack or "", tell, force=force))
     show_result(options, rows)

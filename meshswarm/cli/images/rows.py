@@ -1,16 +1,11 @@
 """Make the rows of `image ls`, and find what `image rm` means. Pure."""
 
-import re
-
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.errors import Invalid, NotFound
 from meshswarm.features.images.holders import Holders
 from meshswarm.formats.wording import age
-from meshswarm.model.image import Image, ImageName, familiar, short
+from meshswarm.model.image import Image, ImageName, short
 from meshswarm.model.image_messages import megabytes
 from meshswarm.store.lookups.images import naming_of, pinned_digests, users_of
-from meshswarm.store.lookups.names import meant
-from meshswarm.store.topics.images import RemoveImage
 from meshswarm.store.view import View
 
 
@@ -81,27 +76,3 @@ def overruled(view: View, name: str, digest: str) -> list[str]:
     others = (image for image in view.images.values() if image.digest != digest)
     names = (one for image in others for one in image.names if one.stack)
     return sorted(one.stack for one in names if one == naming_of(view, name, one.stack))
-
-
-def removal(view: View, text: str, stack: str) -> RemoveImage:
-    """Return the command that removes a name, or the image whose digest begins with `text`."""
-    names = [one for image in view.images.values() for one in image.names if one.is_current]
-    stacks = sorted(one.stack for one in names if one.name == familiar(text))
-    if stack in stacks:
-        return RemoveImage(name=text, stack=stack)
-    if len(stacks) == 1 and not stack:
-        return RemoveImage(name=text, stack=stacks[0])
-    if stacks:
-        owners = ", ".join(f"stack {one}" if one else "all stacks" for one in stacks)
-        raise NotFound(
-            f"image {text} was pushed for {owners}",
-            hint=None if stack else f"meshswarm image rm {text} --stack {stacks[0]}",
-        )
-    digits = text.removeprefix("sha256:")
-    found = [one for one in view.images if one.startswith(f"sha256:{digits}")]
-    if not found or not re.fullmatch("[0-9a-f]{4,}", digits):
-        hint = meant(text, {one.name for one in names}, "meshswarm image ls")
-        raise NotFound(f"the cluster has no image {text!r}", hint=hint)
-    if len(found) > 1:
-        raise Invalid(f"{len(found)} digests begin with {text}", hint="give more of the digest")
-    return RemoveImage(name=found[0], stack=stack if view.images[found[0]].manifest.files else "")

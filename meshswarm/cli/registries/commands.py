@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.registries.logins import check_login, store_login
+from meshswarm.actions.registries.logins import check_login, remove_login, store_login
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.registries.rows import logins
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
@@ -17,7 +17,6 @@ from meshswarm.model.registry import Credentials, host_of
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.registries import RemoveRegistryLogin
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
@@ -97,8 +96,8 @@ def logout(ctx: typer.Context, host: Host, output: Output = None) -> None:
 
     Example: `meshswarm registry logout ghcr.io`
     """
-    options, command = options_of(ctx, output), RemoveRegistryLogin(host=host_of(host))
-    show(options, effects(ask(options, lambda client: client.propose(command)).effects))
+    options, host = options_of(ctx, output), host_of(host)
+    show(options, effects(ask(options, lambda client: remove_login(client, host)).effects))
 
 
 @app.command("ls")
