@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.alerts import add_receiver, check_receiver, remove_receiver, target_of
 from meshswarm.cli.alerts import rows
-from meshswarm.cli.alerts.receivers import add_receiver, check_receiver, target_of
 from meshswarm.cli.alerts.rows import receivers
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
@@ -19,7 +19,6 @@ from meshswarm.model.alert import ReceiverKind
 from meshswarm.model.alert_target import Payload
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
-from meshswarm.store.topics.alerts import RemoveReceiver
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True)
@@ -120,8 +119,8 @@ def rm(ctx: typer.Context, name: Name, output: Output = None) -> None:
 
     Example: `meshswarm alert rm chat`
     """
-    options, command = options_of(ctx, output), RemoveReceiver(name=name)
-    show(options, effects(ask(options, lambda client: client.propose(command)).effects))
+    options = options_of(ctx, output)
+    show(options, effects(ask(options, lambda client: remove_receiver(client, name)).effects))
 
 
 @app.command("test")

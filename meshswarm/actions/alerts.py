@@ -1,4 +1,4 @@
-"""Add and test receivers of alerts."""
+"""Add, test and remove receivers of alerts."""
 
 import asyncio
 import os
@@ -10,7 +10,7 @@ from meshswarm.ids import digest_id
 from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
 from meshswarm.model.alert_target import Payload, webhook_of, with_payload, words_of
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver
+from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver, RemoveReceiver
 from meshswarm.store.view import Table
 
 TEST_S = 3 * DELIVERY_S
@@ -41,6 +41,11 @@ async def add_receiver(
         key_id=secret.key_id,
     )
     return await client.propose(PutReceiver(receiver=receiver))
+
+
+async def remove_receiver(client: Client, name: str) -> Outcome:
+    """Remove the receiver, and the messages that wait for it."""
+    return await client.propose(RemoveReceiver(name=name))
 
 
 async def check_receiver(client: Client, name: str) -> None:
