@@ -11,9 +11,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from meshswarm.actions import clients as credential_calls
 from meshswarm.api import health
 from meshswarm.api.access import caller_of
-from meshswarm.cli.clients import credential_calls
 from meshswarm.cli.dashboard.http_forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied, Unavailable

@@ -1,12 +1,11 @@
 """`meshswarm client`: let people and programs use the cluster, and take that back."""
 
-from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from attrs import evolve
 
+from meshswarm.actions.clients import add_client, present_clients, revoke_clients
 from meshswarm.cli.clients import credentials as client_credentials
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.contexts.line import PortableContext, line_of
@@ -17,15 +16,12 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
-from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.wording import age
 from meshswarm.mesh import keys
-from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.access import AccessRole
+from meshswarm.model.member import Member
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.settings import ClientRow, ManagerRow
-from meshswarm.store.commands import Group
-from meshswarm.store.topics.members import PutClientKey, RemoveMember
+from meshswarm.settings import ClientRow
 from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
@@ -87,7 +83,7 @@ def add(
     cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
-    managers = ask(options, lambda client: _add(client, name, public_key, role, stacks or []))
+    managers = ask(options, lambda client: add_client(client, name, public_key, role, stacks or []))
     if pair is None:
         say(f"{name} may use the cluster with this client.toml, in the folder of client.key:")
         text = context_text(cluster, name, "client.key", managers)
@@ -113,31 +109,6 @@ def _check(name: str, key: str | None) -> None:
             "it must be the 40 characters that `meshswarm client key` prints, in single quotes",
             param_hint="--key",
         ) from error
-
-
-async def _add(
-    client: "Client", name: str, public_key: bytes, role: AccessRole, stacks: list[str]
-) -> list[ManagerRow]:
-    """Add the client, and return the present managers."""
-    managers = [
-        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
-        for one in await client.managers()
-    ]
-    clients = present_clients(await client.read(Table.MEMBERS))
-    present = clients.get(name)
-    if present is not None and present.public_key != public_key:
-        raise Conflict(
-            f"there is a client {name} already",
-            hint=f"for a new key: `meshswarm client revoke {name}`, then add it again; for another "
-            f"role: `meshswarm client add {name} --role ROLE --key "
-            f"'{present.public_key.decode()}'`",
-        )
-    access = Access(role=role, stacks=tuple(stacks))
-    if present is not None:
-        clients[name] = evolve(present, access=access)
-        _refuse_without_admin(clients.values())
-    await client.propose(PutClientKey(name=name, public_key=public_key, access=access))
-    return managers
 
 
 @app.command("key")
@@ -222,45 +193,10 @@ def revoke(
     Example: `meshswarm client revoke anna`
     """
     options = options_of(ctx, output)
-    show(options, effects(ask(options, lambda client: _revoke(client, names))))
+    show(options, effects(ask(options, lambda client: revoke_clients(client, names))))
 
 
 app.command("token")(client_credentials.token)
 app.command("certificate")(client_credentials.certificate)
 app.command("credentials")(client_credentials.credentials)
 app.command("logout")(client_credentials.logout)
-
-
-async def _revoke(client: "Client", names: list[str]) -> list[tuple[str, str]]:
-    """Remove all of these clients, or none of them."""
-    clients = present_clients(await client.read(Table.MEMBERS))
-    unknown = [name for name in names if name not in clients]
-    if unknown:
-        raise NotFound(f"there is no client {', '.join(unknown)}", hint="meshswarm client ls")
-    _refuse_without_admin(row for name, row in clients.items() if name not in names)
-    commands = [RemoveMember(member_id=clients[name].id) for name in dict.fromkeys(names)]
-    # In one request, because this client may be among them.
-    outcome = await client.propose(Group(commands=commands))
-    for part in outcome.parts:
-        if part.error is not None:
-            raise part.error
-    return [effect for part in outcome.parts for effect in part.effects]
-
-
-def present_clients(view: View) -> dict[str, Member]:
-    """Return the clients that users have added, by name in alphabetical order."""
-    members = sorted(view.members.values(), key=lambda member: member.name)
-    return {
-        member.name: member
-        for member in members
-        if member.role is MemberRole.CLIENT and not (member.is_removed or member.is_root)
-    }
-
-
-def _refuse_without_admin(clients: Iterable[Member]) -> None:
-    """Raise `Conflict` if none of these clients is an admin: nobody could add one any more."""
-    if all(client.access.role is not AccessRole.ADMIN for client in clients):
-        raise Conflict(
-            "no admin would be left, and nobody could change the cluster any more",
-            hint="add another first: `meshswarm client add NAME`",
-        )

@@ -55,7 +55,7 @@ def token(
 
     Example: `meshswarm client token prometheus > /etc/prometheus/meshswarm.token`
     """
-    from meshswarm.cli.clients.credential_calls import id_of, new_token
+    from meshswarm.actions.clients import id_of, new_token
 
     lifetime_ms = _lifetime_ms(expires)
 
@@ -87,7 +87,7 @@ def certificate(
 
     Example: `meshswarm client certificate anna ~/.docker/shop`
     """
-    from meshswarm.cli.clients.credential_calls import new_certificate
+    from meshswarm.actions.clients import new_certificate
 
     lifetime_ms = _lifetime_ms(expires)
     for file in ("ca.pem", "cert.pem", "key.pem"):
@@ -173,7 +173,7 @@ def logout(
 
     Example: `meshswarm client logout anna`
     """
-    from meshswarm.cli.clients.credential_calls import end
+    from meshswarm.actions.clients import end
 
     async def ended(client: "Client") -> list[tuple[str, str]]:
         return await end(client, await _member_id(client, name), ids or ())

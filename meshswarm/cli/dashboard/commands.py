@@ -59,7 +59,7 @@ def dashboard(
 
     Example: `meshswarm dashboard --print`
     """
-    from meshswarm.cli.clients.credential_calls import new_link
+    from meshswarm.actions.clients import new_link
 
     options = options_of(ctx, None)
     if url is not None:
@@ -89,7 +89,7 @@ def _base_of(url: str, port: int | None) -> str:
 
 async def _forward(client: Client, listener: socket.socket, only_print: bool) -> None:
     """Forward until a signal comes. Then log out: another program may get the port next."""
-    from meshswarm.cli.clients.credential_calls import end, id_of, new_link
+    from meshswarm.actions.clients import end, id_of, new_link
 
     secret, stop = await new_link(client), asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

@@ -5,8 +5,8 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from meshswarm.actions.clients import new_link
 from meshswarm.api import sockets
-from meshswarm.cli.clients.credential_calls import new_link
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
 from meshswarm.cli.dev.layout import Layout

@@ -1,0 +1,148 @@
+"""Add and revoke clients, and get their credentials for HTTP."""
+
+import secrets
+import ssl
+from collections.abc import Iterable, Sequence
+
+from attrs import evolve
+
+from meshswarm.client import Client
+from meshswarm.cluster.clients.http_access import END, PUT, SIGN
+from meshswarm.errors import Conflict, NotFound, Unavailable
+from meshswarm.formats import codec
+from meshswarm.ids import NodeId
+from meshswarm.mesh.peers import Lane
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.credential import CredentialKind, credential_id, digest_of
+from meshswarm.model.member import Member, MemberRole
+from meshswarm.settings import ManagerRow
+from meshswarm.store.commands import Group
+from meshswarm.store.topics.credentials import EndCredentials, PutCredential
+from meshswarm.store.topics.members import PutClientKey, RemoveMember
+from meshswarm.store.view import Table, View
+
+TOKEN_PREFIX = "mst1-"
+"""Lets people and scanners recognise a token."""
+
+
+def id_of(secret: str) -> str:
+    """Return the id of the credential with this secret."""
+    return credential_id(digest_of(secret.encode()))
+
+
+async def new_token(client: Client, member_id: NodeId, lifetime_ms: int | None) -> str:
+    """Return a new bearer token of this member."""
+    token = TOKEN_PREFIX + secrets.token_urlsafe(32)
+    await _put(client, member_id, CredentialKind.TOKEN, token.encode(), lifetime_ms)
+    return token
+
+
+async def new_link(client: Client, kind: CredentialKind = CredentialKind.LINK) -> str:
+    """Return the secret of a link with which a browser logs in as this client."""
+    secret = secrets.token_urlsafe(16)
+    await _put(client, client.member_id, kind, secret.encode(), None)
+    return secret
+
+
+async def new_certificate(
+    client: Client, member_id: NodeId, name: str, lifetime_ms: int | None
+) -> tuple[str, dict[str, bytes]]:
+    """Return the id of a new certificate of this member, and its files under Docker's names."""
+    from meshswarm.cluster.clients.http_authority import new_key, private_pem, public_pem
+
+    key = new_key()
+    signed = await _ask(client, SIGN, [name, public_pem(key)])
+    certificate, authority = codec.structure(signed, tuple[bytes, bytes])
+    der = ssl.PEM_cert_to_DER_cert(certificate.decode())
+    await _put(client, member_id, CredentialKind.CERTIFICATE, der, lifetime_ms)
+    files = {"ca.pem": authority, "cert.pem": certificate, "key.pem": private_pem(key)}
+    return credential_id(digest_of(der)), files
+
+
+async def end(client: Client, member_id: NodeId, ids: Sequence[str]) -> list[tuple[str, str]]:
+    """End these credentials of the member, or else all its sessions and links."""
+    command = EndCredentials(member_id=member_id, ids=tuple(ids))
+    effects = await _ask(client, END, codec.unstructure(command))
+    done: list[tuple[str, str]] = codec.structure(effects, list[tuple[str, str]])
+    return done
+
+
+async def _put(
+    client: Client, member_id: NodeId, kind: CredentialKind, shown: bytes, lifetime_ms: int | None
+) -> None:
+    command = PutCredential(
+        member_id=member_id, kind=kind, digest=digest_of(shown), lifetime_ms=lifetime_ms
+    )
+    await _ask(client, PUT, codec.unstructure(command))
+
+
+async def _ask(client: Client, method: str, body: object) -> object:
+    try:
+        return (await client.call(Lane.DATA, method, body)).body
+    except NotFound as error:
+        if f"`{method}`" not in error.message:
+            raise
+        raise Unavailable(
+            "a manager runs a release without logins over HTTP",
+            hint="upgrade all managers; `meshswarm node ls -o wide` shows their versions",
+        ) from error
+
+
+async def add_client(
+    client: Client, name: str, public_key: bytes, role: AccessRole, stacks: list[str]
+) -> list[ManagerRow]:
+    """Add the client, and return the present managers."""
+    managers = [
+        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
+        for one in await client.managers()
+    ]
+    clients = present_clients(await client.read(Table.MEMBERS))
+    present = clients.get(name)
+    if present is not None and present.public_key != public_key:
+        raise Conflict(
+            f"there is a client {name} already",
+            hint=f"for a new key: `meshswarm client revoke {name}`, then add it again; for another "
+            f"role: `meshswarm client add {name} --role ROLE --key "
+            f"'{present.public_key.decode()}'`",
+        )
+    access = Access(role=role, stacks=tuple(stacks))
+    if present is not None:
+        clients[name] = evolve(present, access=access)
+        _refuse_without_admin(clients.values())
+    await client.propose(PutClientKey(name=name, public_key=public_key, access=access))
+    return managers
+
+
+async def revoke_clients(client: Client, names: list[str]) -> list[tuple[str, str]]:
+    """Remove all of these clients, or none of them."""
+    clients = present_clients(await client.read(Table.MEMBERS))
+    unknown = [name for name in names if name not in clients]
+    if unknown:
+        raise NotFound(f"there is no client {', '.join(unknown)}", hint="meshswarm client ls")
+    _refuse_without_admin(row for name, row in clients.items() if name not in names)
+    commands = [RemoveMember(member_id=clients[name].id) for name in dict.fromkeys(names)]
+    # In one request, because this client may be among them.
+    outcome = await client.propose(Group(commands=commands))
+    for part in outcome.parts:
+        if part.error is not None:
+            raise part.error
+    return [effect for part in outcome.parts for effect in part.effects]
+
+
+def present_clients(view: View) -> dict[str, Member]:
+    """Return the clients that users have added, by name in alphabetical order."""
+    members = sorted(view.members.values(), key=lambda member: member.name)
+    return {
+        member.name: member
+        for member in members
+        if member.role is MemberRole.CLIENT and not (member.is_removed or member.is_root)
+    }
+
+
+def _refuse_without_admin(clients: Iterable[Member]) -> None:
+    """Raise `Conflict` if none of these clients is an admin: nobody could add one any more."""
+    if all(client.access.role is not AccessRole.ADMIN for client in clients):
+        raise Conflict(
+            "no admin would be left, and nobody could change the cluster any more",
+            hint="add another first: `meshswarm client add NAME`",
+        )
