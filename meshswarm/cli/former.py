@@ -6,12 +6,12 @@ Each calls an action, and prints its events. The command line does not use this 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from meshswarm.actions import nodes
 from meshswarm.actions.builds import choice
 from meshswarm.actions.builds import deploying as builds
 from meshswarm.actions.checks import after, routes
 from meshswarm.actions.events import Event, Proposing
 from meshswarm.actions.images import push
+from meshswarm.actions.nodes.availability import availability as nodes
 from meshswarm.actions.registries import deploying as registries
 from meshswarm.actions.services import change, verbs
 from meshswarm.actions.stacks import contents, deployed_files, kept_files, project, waiting_tasks

@@ -4,21 +4,19 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.nodes.members import create_token, revoke_tokens
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.contexts.known_managers import manager_peers
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
-from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.compose.attributes import parse_text
 from meshswarm.formats.wording import age
 from meshswarm.model.member import JoinToken as Stored
 from meshswarm.model.node import NodeRole
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.topics.members import RevokeJoinToken
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(no_args_is_help=True, help="Manage the tokens with which hosts join.")
@@ -62,13 +60,7 @@ def create(
         None if expires == "never" else spec_edits.parsed(parse_text.duration, expires, "--expires")
     )
     role = NodeRole.MANAGER if manager else NodeRole.WORKER
-
-    async def made(client: Client) -> JoinToken:
-        token = JoinToken.new(manager_peers(await client.managers()))
-        await client.propose(token.command(role, uses=uses, lifetime_s=lifetime_s))
-        return token
-
-    token = ask(options_of(ctx, None), made)
+    token = ask(options_of(ctx), lambda client: create_token(client, role, uses, lifetime_s))
     say(f"Run this on the new {role.value}'s host:")
     command = f"meshswarm node join {token.line()}"
     show_result(options_of(ctx, output), {"token": token.line(), "command": command}, command)
@@ -127,15 +119,5 @@ def revoke(
 
     Example: `meshswarm cluster token revoke ufm5kq2`
     """
-
-    async def revoked(client: Client) -> list[tuple[str, str]]:
-        view = await client.read(Table.JOIN_TOKENS)
-        done: list[tuple[str, str]] = []
-        for text in tokens:
-            found = [one for one in view.join_tokens if one.startswith(text)]
-            token_id = found[0] if len(found) == 1 else text
-            done += (await client.propose(RevokeJoinToken(token_id=token_id))).effects
-        return done
-
     options = options_of(ctx, output)
-    show(options, effects(ask(options, revoked)))
+    show(options, effects(ask(options, lambda client: revoke_tokens(client, tokens))))

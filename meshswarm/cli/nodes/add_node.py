@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from attrs import evolve
 
+from meshswarm.actions.nodes.members import add_member
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.nodes.new_cluster import (
     NewNode,
@@ -16,13 +17,12 @@ from meshswarm.cli.nodes.new_cluster import (
 )
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
-from meshswarm.errors import Conflict
 from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import ClusterSection, PeerRow
-from meshswarm.store.topics.members import ImportMembers, NewMember
+from meshswarm.store.topics.members import NewMember
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -86,10 +86,7 @@ async def _add(client: "Client", cluster: ClusterSection, new: NewNode, pair: Ke
     keys.save(pair, new.key)
     try:
         write_node(new, cluster, [own, *managers])
-        outcome = await client.propose(ImportMembers(members=(member,)))
-        for _, effect in outcome.effects:
-            if effect != "added":
-                raise Conflict(effect.removeprefix("refused: "), hint="meshswarm node ls")
+        await add_member(client, member)
     except BaseException:
         new.config.unlink(missing_ok=True)
         new.key.unlink(missing_ok=True)

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+from collections.abc import Mapping
 from functools import partial
 from typing import Annotated
 
@@ -38,7 +39,6 @@ from meshswarm.model.node import Availability
 from meshswarm.model.task import Task
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
-from meshswarm.store.commands import UpdateNode
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(
@@ -138,21 +138,17 @@ def update(
 
     Example: `meshswarm node update n1 --label-add disk=ssd --label-rm old`
     """
+    from meshswarm.actions.nodes.availability import relabel
     from meshswarm.cli.services.update import spec_edits
 
     options = options_of(ctx, output)
     if not label_add and not label_rm:
         raise typer.BadParameter("nothing to change", param_hint="--label-add, --label-rm")
 
-    async def change(client: Client) -> str:
-        found = (await client.read(Table.NODES)).find_node(node)
-        labels = spec_edits.labelled(found.labels, label_add or (), label_rm or ())
-        if labels == dict(found.labels):
-            return "unchanged"
-        await client.propose(UpdateNode(node_id=found.id, labels=labels))
-        return "updated"
+    def edit(labels: Mapping[str, str]) -> Mapping[str, str]:
+        return spec_edits.labelled(labels, label_add or (), label_rm or ())
 
-    show(options, effects([(node, ask(options, change))]))
+    show(options, effects([(node, ask(options, lambda client: relabel(client, node, edit)))]))
 
 
 @app.command("inspect")
@@ -253,7 +249,7 @@ def _set(
     timeout_s: float,
     output: Format | None,
 ) -> None:
-    from meshswarm.actions.nodes import set_availability
+    from meshswarm.actions.nodes.availability import set_availability
     from meshswarm.cli.terminal.progress import act
 
     action = partial(

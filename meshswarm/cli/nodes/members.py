@@ -1,21 +1,25 @@
 """`meshswarm node promote`, `demote`, `leave` and `rm`: change who belongs to the cluster."""
 
-import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Annotated
+from functools import partial
+from typing import Annotated
 
 import typer
 from attrs import evolve
 
-from meshswarm.calls.status_request import ask_each
-from meshswarm.cli.cluster.status_tables import votes_of
+from meshswarm.actions.events import Effects
+from meshswarm.actions.nodes.members import (
+    remove_nodes,
+    set_role,
+    tell_kept,
+)
 from meshswarm.cli.contexts.connection import ask, context_for
 from meshswarm.cli.contexts.known_managers import doubt_managers
 from meshswarm.cli.contexts.own_node import is_node_file
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import (
     Format,
     NoWait,
@@ -27,34 +31,9 @@ from meshswarm.cli.terminal.options import (
 )
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
-from meshswarm.client import Client
-from meshswarm.control.nodes.kept_tasks import why_node_stays
-from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
-from meshswarm.ids import NodeId
-from meshswarm.mesh.links import Link
-from meshswarm.mesh.peers import Lane
-from meshswarm.model.member import MemberRole
-from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node import NodeRole
 from meshswarm.node.leave_request import ask_to_leave
 from meshswarm.settings import load_settings
-from meshswarm.store.commands import Command
-from meshswarm.store.handlers.members import is_one_of_the_lost
-from meshswarm.store.topics.members import RemoveMember, SetMemberRole
-from meshswarm.store.topics.nodes import ForgetNode
-from meshswarm.store.view import Table, View
-
-if TYPE_CHECKING:
-    Settle = Callable[[Client, Sequence[NodeId]], Awaitable[None]]
-    """Waits for a condition that the state does not show."""
-
-    Check = Callable[[Client], Awaitable[None]]
-    """Raises an error if the nodes are not fit for the change."""
-
-LOOK_S = 0.1
-"""How often `promote` asks which managers vote."""
-
-REACH_S = 5.0
-"""How long a manager may take to find out whether it reaches a node."""
 
 WAIT_S = Seconds(120)
 """How long these commands wait by default."""
@@ -77,7 +56,8 @@ def promote(
 
     Example: `meshswarm node promote n4`
     """
-    _set_role(options_of(ctx, output), nodes, "manager", detach, timeout)
+    action = partial(set_role, names=nodes, role=NodeRole.MANAGER)
+    _carry_out(options_of(ctx, output), action, detach, timeout)
 
 
 def demote(
@@ -94,7 +74,8 @@ def demote(
 
     Example: `meshswarm node demote n1`
     """
-    _set_role(options_of(ctx, output), nodes, "worker", detach, timeout)
+    action = partial(set_role, names=nodes, role=NodeRole.WORKER)
+    _carry_out(options_of(ctx, output), action, detach, timeout)
 
 
 def remove(
@@ -118,16 +99,8 @@ def remove(
 
     Example: `meshswarm node rm n4`
     """
-    options = options_of(ctx, output)
-
-    def made(view: View, name: str) -> Command:
-        node_id = node_named(view, name)
-        if node_id in view.members:
-            is_lost = is_one_of_the_lost(view, node_id)
-            return RemoveMember(member_id=node_id, force=force, is_lost=is_lost)
-        return ForgetNode(node_id=node_id)  # managers of an earlier release have no members
-
-    _carry_out(options, nodes, made, is_gone, detach, timeout)
+    action = partial(remove_nodes, names=nodes, force=force)
+    _carry_out(options_of(ctx, output), action, detach, timeout)
 
 
 def leave(
@@ -158,142 +131,17 @@ def leave(
     if context is None or is_node_file(context):  # the key of root would end with the node
         start_of(settings, RosterFile(settings.node.data_dir).load())  # refuse a removed node
         kept = ask_to_leave(settings.node.data_dir, own.name, timeout, wait=not detach)
-        _tell_kept(kept, detach)
+        tell_kept(kept, detach, say_notice)
         _show(options, [(own.name, "leaving")], is_complete=not detach)
         return
-    _carry_out(
-        evolve(options, context=context),
-        [own.name],
-        lambda view, name: RemoveMember(member_id=own.id, force=True),
-        is_gone,
-        detach,
-        timeout,
-    )
-
-
-def _set_role(
-    options: Options, nodes: Sequence[str], word: str, detach: bool, timeout_s: float
-) -> None:
-    role = NodeRole(word)
-
-    def made(view: View, name: str) -> Command:
-        node_id = node_named(view, name)
-        member = view.members.get(node_id)
-        if role is NodeRole.MANAGER and member is not None and not member.address:
-            raise Conflict(
-                f"{name} has no address on which the other managers could reach it",
-                hint=f"on {name}, set `listen` under [mesh] and `address` in its row of [[peers]], "
-                "and restart its node",
-            )
-        return SetMemberRole(node_id=node_id, role=role)
-
-    _carry_out(
-        options,
-        nodes,
-        made,
-        lambda view, node: has_role(view, node, role),
-        detach,
-        timeout_s,
-        _until_voting if role is NodeRole.MANAGER else None,
-        (lambda client: _refuse_unreached(client, nodes)) if role is NodeRole.MANAGER else None,
-    )
-
-
-async def _refuse_unreached(client: Client, nodes: Sequence[str]) -> None:
-    """Raise `Unavailable` if a manager does not reach one of these nodes, although it is up."""
-    view = await client.read(Table.NODES, Table.MEMBERS)
-    for name in nodes:
-        node_id = node_named(view, name)
-        member, node = view.members.get(node_id), view.nodes.get(node_id)
-        if (
-            member is None
-            or not member.address
-            or node is None
-            or node.state is not NodeState.READY
-        ):
-            continue
-        for manager, reason in await _unreached(client, node_id):
-            raise Unavailable(
-                f"{name} cannot become a manager: {manager} does not reach it at {member.address}",
-                details=[reason],
-                hint=f"open that port on {name}, or change its address: `meshswarm help hosts`",
-            )
-
-
-async def _unreached(client: Client, node_id: NodeId) -> list[tuple[str, str]]:
-    """Return the managers that do not reach a node at its address, with their reasons.
-
-    Managers that do not answer, or are of an earlier release, are left out.
-    """
-
-    async def ask(link: Link) -> tuple[str, str] | None:
-        if link.peer.id == node_id:
-            return None
-        try:
-            reply = await link.call(Lane.CONTROL, "reaches", node_id, timeout_s=REACH_S)
-        except MeshswarmError:
-            return None
-        return (link.peer.name, str(reply.body)) if reply.body is not None else None
-
-    return [answer for answer in await ask_each(client.links, ask) if answer is not None]
-
-
-async def _until_voting(client: Client, nodes: Sequence[NodeId]) -> None:
-    """Return once the leader counts the votes of these managers."""
-
-    while True:
-        votes = votes_of(await client.statuses())
-        if all(votes.has(node_id) for node_id in nodes):
-            return
-        await asyncio.sleep(LOOK_S)
-
-
-def node_named(view: View, text: str) -> NodeId:
-    """Return the id of the node with this name or id, registered or not. Clients are no nodes.
-
-    :raises NotFound: if there is none.
-    """
-    named = [
-        one.id
-        for one in view.members.values()
-        if one.name == text and one.role is not MemberRole.CLIENT and not one.is_removed
-    ]
-    return named[0] if named and text not in view.node_ids else view.find_node(text).id
-
-
-def has_role(view: View, node_id: NodeId, role: NodeRole) -> bool:
-    """Return whether the node has started again in this role."""
-    node = view.nodes.get(node_id)
-    return node is not None and node.role is role
-
-
-def is_gone(view: View, node_id: NodeId) -> bool:
-    """Return whether the node is no member any more."""
-    member = view.members.get(node_id)
-    return member.is_removed if member is not None else node_id not in view.nodes
+    action = partial(remove_nodes, names=[own.name], force=True)
+    _carry_out(evolve(options, context=context), action, detach, timeout)
 
 
 def _carry_out(
-    options: Options,
-    nodes: Sequence[str],
-    make: Callable[[View, str], Command],
-    is_done: Callable[[View, NodeId], bool],
-    detach: bool,
-    timeout_s: float,
-    settle: "Settle | None" = None,
-    check: "Check | None" = None,
+    options: Options, action: Callable[..., Awaitable[Effects]], detach: bool, timeout_s: float
 ) -> None:
-    """Propose a command for each node, and wait until `is_done` holds for all of them.
-
-    `check` comes before anything is proposed.
-    """
-
-    async def work(client: Client) -> list[tuple[str, str]]:
-        if check is not None:
-            await check(client)
-        return await _change(client, nodes, make, is_done, detach, timeout_s, settle)
-
-    done = ask(options, work)
+    done = ask(options, partial(action, wait_s=None if detach else timeout_s, tell=say_notice))
     doubt_managers()
     _show(options, done, is_complete=not detach)
 
@@ -303,61 +151,3 @@ def _show(options: Options, done: Sequence[tuple[str, str]], *, is_complete: boo
     if is_complete and options.format in (Format.TABLE, Format.WIDE):
         done = [(name, COMPLETED.get(effect, effect)) for name, effect in done]
     show(options, effects(done))
-
-
-async def _change(
-    client: Client,
-    nodes: Sequence[str],
-    make: Callable[[View, str], Command],
-    is_done: Callable[[View, NodeId], bool],
-    detach: bool,
-    timeout_s: float,
-    settle: "Settle | None",
-) -> list[tuple[str, str]]:
-    from meshswarm.actions.waiting.wait import TABLES
-
-    tables = (Table.NODES, Table.MEMBERS)
-    view = await client.read(*TABLES, Table.MEMBERS)
-    commands = [(node_named(view, name), make(view, name)) for name in nodes]
-    effects: list[tuple[str, str]] = []
-    for _, command in commands:
-        try:
-            effects += (await client.propose(command)).effects
-        except MeshswarmError:
-            for name, effect in effects:  # these changes go on
-                say(f"{name}: {effect}")
-            raise
-    leaving = (node_named(view, name) for name, effect in effects if effect == "leaving")
-    _tell_kept([line for node_id in leaving for line in why_node_stays(view, node_id)], detach)
-    if detach:
-        return effects
-    try:
-        async with asyncio.timeout(timeout_s):
-            async for view in client.watch(*tables):
-                if all(is_done(view, node_id) for node_id, _ in commands):
-                    break
-            if settle is not None:
-                await settle(client, [node_id for node_id, _ in commands])
-    except TimeoutError:
-        late = [
-            name for name, (node, _) in zip(nodes, commands, strict=True) if not is_done(view, node)
-        ]
-        raise WaitTimedOut(
-            f"{', '.join(late or nodes)}: the change is not complete after {timeout_s:g} s, and "
-            "goes on",
-            # A new manager that the others do not reach never votes.
-            hint="meshswarm cluster status" if settle is not None else "meshswarm node ls",
-        ) from None
-    return effects
-
-
-def _tell_kept(reasons: Sequence[str], detach: bool) -> None:
-    """Warn of tasks whose data keeps a node, or raise an error in place of a wait without end."""
-    if reasons and not detach:
-        raise MeshswarmError(
-            "the removal has begun, but it waits for you to move data",
-            details=reasons,
-            hint="after that it completes by itself; `meshswarm node ls` shows when",
-        )
-    for reason in reasons:
-        say(f"warning: {reason}")

@@ -1,22 +1,22 @@
 """`meshswarm rebalance`: move tasks to nodes that joined or returned."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from meshswarm.actions.waiting.slots import Goal
-from meshswarm.cli.contexts.connection import ask
+from meshswarm.actions.events import Tell
+from meshswarm.actions.nodes.availability import move_tasks
+from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show
-from meshswarm.control.scheduling.rebalance import Shift, plan
+from meshswarm.cli.terminal.progress import act
+from meshswarm.client import Client
+from meshswarm.control.scheduling.rebalance import Shift
+from meshswarm.control.scheduling.rebalance import plan as planned_shifts
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.commands import MoveTasks
 from meshswarm.store.view import View
-
-if TYPE_CHECKING:
-    from meshswarm.client import Client
 
 
 def rebalance(
@@ -38,33 +38,18 @@ def rebalance(
     """
     options = options_of(ctx, output)
 
-    async def work(client: "Client") -> None:
-        await _rebalance(client, options, only_plan=plan, detach=detach, timeout_s=timeout)
+    async def work(client: Client, *, tell: Tell) -> None:
+        view = await client.read(*TABLES)
+        shifts = planned_shifts(view, now_ms())
+        show(options, _listing(view, shifts))
+        if not shifts:
+            say("the cluster is balanced: nothing would move")
+        elif not plan:
+            await move_tasks(
+                client, [one.task_id for one in shifts], None if detach else timeout, tell
+            )
 
-    try:
-        ask(options, work)
-    except KeyboardInterrupt:
-        say("interrupted: the cluster completes the moves; `meshswarm service ls` shows how far")
-        raise typer.Exit(130) from None
-
-
-async def _rebalance(
-    client: "Client", options: Options, *, only_plan: bool, detach: bool, timeout_s: float
-) -> None:
-    from meshswarm.actions.waiting.wait import TABLES
-    from meshswarm.cli.terminal.progress import wait
-
-    view = await client.read(*TABLES)
-    shifts = plan(view, now_ms())
-    show(options, _listing(view, shifts))
-    if not shifts:
-        say("the cluster is balanced: nothing would move")
-    if not shifts or only_plan:
-        return
-    moved = tuple(shift.task_id for shift in shifts)
-    await client.propose(MoveTasks(task_ids=moved))
-    if not detach:
-        await wait(client, options, Goal(moved=frozenset(moved), now_ms=now_ms()), timeout_s)
+    act(options, work)
 
 
 def _listing(view: View, shifts: Sequence[Shift]) -> Listing:

@@ -1,7 +1,7 @@
-"""Drain, pause and activate nodes."""
+"""Drain, pause, activate and label nodes, and spread the tasks over them."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore
 from meshswarm.actions.standby.takeovers import await_arrival
@@ -9,9 +9,10 @@ from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import first_of
+from meshswarm.ids import TaskId
 from meshswarm.model.node import Availability
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.commands import UpdateNode
+from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.view import Table
 
@@ -49,3 +50,23 @@ async def set_availability(
         for row in (one for one in sorted_sets(view) if one.owner in empty):
             await await_arrival(client, row, wait_s, record)
     return record.result
+
+
+async def relabel(
+    client: Client, name: str, edit: Callable[[Mapping[str, str]], Mapping[str, str]]
+) -> str:
+    """Give the node the labels that `edit` makes of its present ones, and return the effect."""
+    node = (await client.read(Table.NODES)).find_node(name)
+    if (labels := edit(node.labels)) == dict(node.labels):
+        return "unchanged"
+    await client.propose(UpdateNode(node_id=node.id, labels=labels))
+    return "updated"
+
+
+async def move_tasks(
+    client: Client, ids: Sequence[TaskId], wait_s: float | None, tell: Tell
+) -> None:
+    """Move the tasks to other nodes. Unless `wait_s` is None, wait until they have moved."""
+    await client.propose(MoveTasks(task_ids=tuple(ids)))
+    if wait_s is not None:
+        await wait(client, Goal(moved=frozenset(ids), now_ms=now_ms()), wait_s, tell)

@@ -1,0 +1,1 @@
+"""Change the nodes of a cluster: their members, roles, tasks, pools and locks."""
