@@ -1,32 +1,25 @@
 """`meshswarm service autoscale`: show or change how a service follows its load."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from functools import partial
 from typing import Annotated, Any
 
 import typer
-from attrs import evolve
 
-from meshswarm.actions.checks.git import check_by_hand
+from meshswarm.actions.autoscaling import change_autoscale
 from meshswarm.cli.autoscale import status
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import resolved
 from meshswarm.cli.terminal.arguments import Service
-from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show, show_document
-from meshswarm.cli.terminal.rows import effects
+from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.compose.attributes.parse_text import duration
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.entry.services import goes_to_zero
-from meshswarm.entry.traffic import unmeasured
-from meshswarm.errors import Invalid, NotFound
-from meshswarm.model.autoscale import MAX_SCALED, Autoscale, Metric, Target
-from meshswarm.model.entry import ENTRY
+from meshswarm.errors import NotFound
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.commands import PutService
 from meshswarm.store.handlers.autoscale import scaling_of
-from meshswarm.store.lookups import git
 from meshswarm.store.view import Table
 
 NONE = "none"
@@ -95,7 +88,7 @@ def autoscale(
         raise typer.BadParameter("does not go with options that set something", param_hint="--off")
     (service,) = resolved(options_of(ctx), service)
     if off or targets or fields:
-        ask(options, lambda client: _change(client, options, service, fields, targets))
+        act(options, partial(change_autoscale, name=service, fields=fields, targets=targets))
     else:
         ask(options, lambda client: _show(client, options, service))
 
@@ -109,58 +102,6 @@ def _read(
         return {name: None if may_remove and text == NONE else parse(text)}
     except Unfit as error:
         raise typer.BadParameter(str(error), param_hint=f"--{name.replace('_', '-')}") from error
-
-
-def _changed(
-    present: Autoscale | None, fields: Mapping[str, Any], targets: Mapping[str, float | None]
-) -> Autoscale:
-    """Return the setting with these changes, or raise `Invalid`."""
-
-    if present is None and "max" not in fields:
-        raise Invalid("autoscaling needs a largest number of replicas", hint="add --max N")
-    for name, least in (("min", 0), ("max", 1)):
-        if not least <= fields.get(name, least) <= MAX_SCALED:
-            raise Invalid(f"--{name} must be from {least} to {MAX_SCALED}, not {fields[name]}")
-    known = {one.metric: one for one in present.targets} if present else {}
-    for name, value in targets.items():
-        known.pop(Metric(name), None)
-        if value is not None:
-            known[Metric(name)] = Target(metric=Metric(name), value=value)
-    fields = {**fields, "targets": tuple(known[metric] for metric in Metric if metric in known)}
-    try:
-        setting = evolve(present, **fields) if present else Autoscale(**fields)
-    except ValueError as error:
-        raise Invalid(str(error)) from error
-    if setting.min and not setting.targets and not setting.schedule:
-        raise Invalid("autoscaling needs a target", hint="add one such as --cpu 70%, or use --off")
-    return setting
-
-
-async def _change(
-    client: Client,
-    options: Options,
-    name: str,
-    fields: Mapping[str, Any],
-    targets: Mapping[str, float | None],
-) -> None:
-    """Change the setting; without any change, remove it."""
-
-    view = await client.read(Table.SERVICES, *git.TABLES)
-    service = view.find_service(name)
-    spec = evolve(service.spec, autoscale=None)
-    if fields or targets:
-        setting = _changed(service.spec.autoscale, fields, targets)
-        spec = evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
-    command = PutService(spec=spec, version=service.version)
-    check_by_hand(view, [command], say_notice)
-    outcome = await client.propose(command)
-    show(options, effects(outcome.effects))
-    for why in unmeasured(spec, has_entry=ENTRY in view.service_ids):
-        say(f"warning: {spec.name}: {why}")
-    if "idle_after_s" in fields and not goes_to_zero(spec):
-        say(f"warning: {spec.name}: --idle-after has no effect until you set --min 0")
-    if spec.stack is not None and spec != service.spec:
-        say(f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`")
 
 
 async def _show(client: Client, options: Options, name: str) -> None:

@@ -1,5 +1,6 @@
 """`meshswarm node autoscale`: declare a pool of nodes that follows the load, and show its state."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -13,12 +14,9 @@ from meshswarm.errors import NotFound
 from meshswarm.features.pools.decide.steps import TABLES
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.lookups.names import meant
-from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.pools import PutPool, RemovePool
 from meshswarm.store.view import Table, View
 
 if TYPE_CHECKING:
-    from meshswarm.cli.pools.settings import Flags
     from meshswarm.client import Client
 
 Name = Annotated[
@@ -131,7 +129,8 @@ def autoscale(
 
     Example: `meshswarm node autoscale burst --provider /opt/provider --max 5 --cpus 4 --memory 8G`
     """
-    from meshswarm.cli.pools.settings import Flags
+    from meshswarm.actions.autoscaling import put_pool, remove_pool
+    from meshswarm.cli.pools.settings import Flags, spec_of
 
     flags = Flags(
         provider=provider,
@@ -156,22 +155,12 @@ def autoscale(
         _show(options, name)
     elif name is None:
         raise typer.BadParameter("name the pool that is to change", param_hint="POOL")
+    elif remove:
+        outcome = ask(options, partial(remove_pool, name=name, keeps_nodes=keep_nodes))
+        show(options, effects(outcome.effects))
     else:
-        _change(options, name, None if remove else flags, keeps_nodes=keep_nodes)
-
-
-def _change(options: Options, name: str, flags: "Flags | None", *, keeps_nodes: bool) -> None:
-    """Create or change the pool; without flags, delete it."""
-    from meshswarm.cli.pools.settings import spec_of
-
-    async def change(client: "Client") -> Outcome:
-        if flags is None:
-            return await client.propose(RemovePool(name=name, keeps_nodes=keeps_nodes))
-        pool = (await client.read(Table.NODE_POOLS)).node_pools.get(name)
-        spec = spec_of(flags, pool.spec if pool else None)
-        return await client.propose(PutPool(name=name, spec=spec))
-
-    show(options, effects(ask(options, change).effects))
+        outcome = ask(options, partial(put_pool, name=name, edit=partial(spec_of, flags)))
+        show(options, effects(outcome.effects))
 
 
 def _show(options: Options, name: str | None) -> None:
