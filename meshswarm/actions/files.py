@@ -1,18 +1,31 @@
 """Read and store configs and secrets."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from attrs import evolve
 
+from meshswarm.actions.checks.git import check_by_hand
+from meshswarm.actions.events import Accepted, Effects, Tell
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES
-from meshswarm.errors import Denied, Invalid
+from meshswarm.errors import Denied, Invalid, NotFound
 from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import TEMPLATING, FileKind, Secret
 from meshswarm.model.service import ServiceSpec
-from meshswarm.store.commands import Command, PutConfig, PutSecret
+from meshswarm.store.commands import (
+    Command,
+    PutConfig,
+    PutSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UseNewest,
+)
+from meshswarm.store.lookups import git
+from meshswarm.store.lookups.names import meant
 from meshswarm.store.view import Table
 
 OWNER_LABEL = "io.meshswarm.stack"
@@ -97,3 +110,49 @@ async def with_templates(
                 if row is not None and TEMPLATING in row.labels:
                     uses[number] = evolve(use, is_template=True)
     return evolve(spec, task=evolve(spec.task, files=tuple(uses)))
+
+
+async def find_file(client: Client, kind: FileKind, name: str) -> Config | Secret:
+    """Return the config or secret with this name. Raises `NotFound`."""
+    row = await row_of(client, kind, name)
+    if row is None:
+        known = (one.name for one in await client.files(kind))
+        hint = meant(name, known, f"meshswarm {kind.value} ls")
+        raise NotFound(f"there is no {kind.value} {name!r}", hint=hint)
+    return row
+
+
+async def create_file(
+    client: Client, kind: FileKind, name: str, content: bytes, labels: dict[str, str]
+) -> Effects:
+    """Store a config or secret that does not exist yet."""
+    return (await client.propose(await put(client, kind, name, content, labels, 0))).effects
+
+
+async def update_file(
+    client: Client,
+    present: Config | Secret,
+    content: bytes | None,
+    labels: dict[str, str],
+    wait_s: float | None,
+    tell: Tell,
+) -> None:
+    """Replace the labels, and the content unless it is None. New content is rolled out."""
+    kind = FileKind.CONFIG if isinstance(present, Config) else FileKind.SECRET
+    command = await put(client, kind, present.name, content, labels, present.version, present)
+    if content is not None and OWNER_LABEL in labels:
+        check_by_hand(await client.read(Table.STACKS, *git.TABLES), [command], tell)
+    effects = (await client.propose(command)).effects
+    use = UseNewest(kind=kind, name=present.name)
+    done = () if content is None else (await client.propose(use)).effects
+    tell(Accepted((*effects, *done)))
+    rolled = frozenset(service for service, effect in done if effect != "unchanged")
+    if rolled and wait_s is not None:
+        await wait(client, Goal(whole=rolled, is_step=True), wait_s, tell)
+
+
+async def remove_files(client: Client, kind: FileKind, names: Sequence[str]) -> Effects:
+    """Remove configs or secrets that no service uses."""
+    remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
+    outcomes = [await client.propose(remove(name=name)) for name in names]
+    return tuple(effect for outcome in outcomes for effect in outcome.effects)

@@ -15,9 +15,14 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.checks.git import check_by_hand
-from meshswarm.actions.files import OWNER_LABEL, put, row_of, too_large
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.events import Tell
+from meshswarm.actions.files import (
+    create_file,
+    find_file,
+    remove_files,
+    too_large,
+    update_file,
+)
 from meshswarm.answers import FileRow
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_file
@@ -26,7 +31,6 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
     Detach,
-    Options,
     Output,
     Stale,
     Timeout,
@@ -34,6 +38,7 @@ from meshswarm.cli.terminal.options import (
 )
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
 from meshswarm.cli.terminal.pair_arguments import split_pair
+from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects as listed
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.client import Client
@@ -42,13 +47,9 @@ from meshswarm.compose.diagnostics import Unfit
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.sops_files import format_of
 from meshswarm.formats.wording import age
-from meshswarm.ids import Version
 from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.commands import RemoveConfig, RemoveSecret, UseNewest
-from meshswarm.store.lookups import git
-from meshswarm.store.view import Table
 
 Name = Annotated[str, typer.Argument(help="The name of the new config or secret.", metavar="NAME")]
 Known = Annotated[
@@ -122,13 +123,9 @@ def create(
     options, kind = options_of(ctx, output), _kind(ctx)
     _check_name(name)
     content, labels = _content(kind, name, file, literal), _labels(label or ())
-
-    async def work(client: Client) -> None:
-        command = await put(client, kind, name, content, labels, Version(0))
-        _show_effects(options, (await client.propose(command)).effects)
-        _warn_of_sops(kind, name, file, content)
-
-    ask(options, work)
+    done = ask(options, lambda client: create_file(client, kind, name, content, labels))
+    show(options, listed(done))
+    _warn_of_sops(kind, name, file, content)
 
 
 def ls(
@@ -159,7 +156,7 @@ def inspect(ctx: typer.Context, name: Known, output: Output = None) -> None:
     async def work(client: Client) -> Row:
         rows = [row for row in await client.files(kind) if row.name == name]
         document = dict(_row(rows[0])) if rows else {}
-        present = await _present(client, kind, name)
+        present = await find_file(client, kind, name)
         return document | _shown(present)
 
     show_document(options, ask(options, work))
@@ -189,34 +186,17 @@ def update(
         raise typer.BadParameter("nothing to change: name a file, or labels", param_hint="FILE")
     content = None if file is None and literal is None else _content(kind, name, file, literal)
 
-    async def work(client: Client) -> None:
-        from meshswarm.cli.terminal.progress import wait
-
-        present = await _present(client, kind, name)
+    async def work(client: Client, *, tell: Tell) -> None:
+        present = await find_file(client, kind, name)
         for key in removed:
             if key not in present.labels:
                 raise typer.BadParameter(f"{name} has no label {key!r}", param_hint="--label-rm")
         labels = {key: text for key, text in present.labels.items() if key not in removed} | added
-        command = await put(client, kind, name, content, labels, present.version, present)
-        if content is not None and OWNER_LABEL in labels:
-            check_by_hand(
-                await client.read(Table.STACKS, *git.TABLES), [command], options.on_notice
-            )
-        effects = (await client.propose(command)).effects
-        done: tuple[tuple[str, str], ...] = ()
         if content is not None:
             _warn_of_sops(kind, name, file, content)
-            done = (await client.propose(UseNewest(kind=kind, name=name))).effects
-        _show_effects(options, (*effects, *done))
-        rolled = frozenset(service for service, effect in done if effect != "unchanged")
-        if rolled and not detach:
-            await wait(client, options, Goal(whole=rolled, is_step=True), timeout)
+        await update_file(client, present, content, labels, None if detach else timeout, tell)
 
-    try:
-        ask(options, work)
-    except KeyboardInterrupt:
-        say("interrupted: the cluster completes the change; `meshswarm service ls` shows how far")
-        raise typer.Exit(130) from None
+    act(options, work)
 
 
 def rm(
@@ -233,24 +213,7 @@ def rm(
 ) -> None:
     """See `_RM`."""
     options, kind = options_of(ctx, output), _kind(ctx)
-    remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
-
-    async def work(client: Client) -> list[tuple[str, str]]:
-        return [
-            effect for name in names for effect in (await client.propose(remove(name=name))).effects
-        ]
-
-    _show_effects(options, ask(options, work))
-
-
-# --- requests to the cluster ----------------------------------------------------------------------
-
-
-async def _present(client: Client, kind: FileKind, name: str) -> Config | Secret:
-    row = await row_of(client, kind, name)
-    if row is None:
-        raise NotFound(f"there is no {kind.value} {name!r}", hint=f"meshswarm {kind.value} ls")
-    return row
+    show(options, listed(ask(options, lambda client: remove_files(client, kind, names))))
 
 
 # --- input ----------------------------------------------------------------------------------------
@@ -354,7 +317,3 @@ def _shown(row: Config | Secret) -> dict[str, object]:
         return {"data": row.data.decode()}
     except UnicodeDecodeError:
         return {"data_base64": base64.b64encode(row.data).decode()}
-
-
-def _show_effects(options: Options, effects: Sequence[tuple[str, str]]) -> None:
-    show(options, listed(effects))
