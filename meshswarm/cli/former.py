@@ -1,11 +1,14 @@
-"""The functions of release 0.3 that print, for the programs that import them (see `moved.txt`).
+"""The functions of earlier releases that print, for the programs that import them (see
+`moved.txt`).
 
 Each calls an action, and prints its events. The command line does not use this module.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from typing import Any
 
+from meshswarm.actions import entry
 from meshswarm.actions.builds import choice
 from meshswarm.actions.builds import deploying as builds
 from meshswarm.actions.checks import after, routes
@@ -175,3 +178,17 @@ def context_used(options: Options) -> ClientContext:
 async def note_project(client: Client, name: str, project: Project) -> None:
     """Note that this stack was deployed from the project's file."""
     deployed_files.note_project(await client.read(Table.STACKS), name, project)
+
+
+async def put_entry(
+    client: Client, options: Options, changes: Mapping[str, Any], detach: bool, timeout_s: float
+) -> None:
+    """Run `actions.entry.put_entry`."""
+    with printing(options) as tell:
+        await entry.put_entry(client, changes, None if detach else timeout_s, tell)
+
+
+async def put_address(client: Client, options: Options, changes: Mapping[str, Any]) -> None:
+    """Run `actions.entry.put_address`."""
+    with printing(options) as tell:
+        await entry.put_address(client, changes, tell)

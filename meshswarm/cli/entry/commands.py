@@ -1,15 +1,16 @@
 """`meshswarm entry`: enable, show and disable the HTTP entry."""
 
 import asyncio
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 from meshswarm.actions.checks.routes import NOT_ENABLED, statuses_of
+from meshswarm.actions.entry import TABLES, put_address, put_entry, removal
 from meshswarm.actions.services.change import change
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.entry import overview
-from meshswarm.cli.entry.enabling import put_address, put_entry, removal
 from meshswarm.cli.entry.option_values import changes_of
 from meshswarm.cli.terminal.listing import Filters, Watch, parse_filters
 from meshswarm.cli.terminal.messages import say
@@ -163,9 +164,9 @@ def enable(
     )
     options = options_of(ctx, output)
     if not address_only:
-        ask(options, lambda client: put_entry(client, options, changes, detach, timeout))
+        act(options, partial(put_entry, changes=changes, wait_s=None if detach else timeout))
     elif changes and changes.keys() <= {"address", "address_command"}:
-        ask(options, lambda client: put_address(client, options, changes))
+        act(options, partial(put_address, changes=changes))
     else:
         raise typer.BadParameter("--address-only takes only --address and --address-command")
 
@@ -187,7 +188,7 @@ def ls(
     async def work(client: Client) -> None:
         shown = None
         while True:
-            view = await client.read(*overview.TABLES)
+            view = await client.read(*TABLES)
             whole = overview.document(view, await statuses_of(client, view), now_ms())
             if (document := overview.narrowed(whole, chosen)) != shown:
                 _show(options, shown := document)
@@ -249,7 +250,7 @@ def disable(
     """
     if address_only:
         options, cleared = options_of(ctx, output), {"address": "", "address_command": ""}
-        ask(options, lambda client: put_address(client, options, cleared))
+        act(options, partial(put_address, changes=cleared))
         return
     wait_s = None if detach else timeout
     act(

@@ -8,15 +8,10 @@ from typing import Any
 
 import typer
 
+from meshswarm.actions.entry import AUTHORITIES
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.model.entry import ENTRY, EntrySettings, floating_address
-
-AUTHORITIES = {
-    "letsencrypt": "https://acme-v02.api.letsencrypt.org/directory",
-    "letsencrypt-staging": "https://acme-staging-v02.api.letsencrypt.org/directory",
-    "none": "",
-}
 
 MAX_ROOTS_BYTES = 64 << 10
 

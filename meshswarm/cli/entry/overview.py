@@ -6,6 +6,7 @@ from typing import Any
 import typer
 from attrs import asdict
 
+from meshswarm.actions.entry import closed_port
 from meshswarm.actions.entry_state import certificate_row, route_problems
 from meshswarm.cli.terminal.listing import Filter
 from meshswarm.cli.terminal.output import Column, Listing, Row
@@ -16,21 +17,10 @@ from meshswarm.features.entry.decide.address import can_hold, nodes_for, obstacl
 from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, EntrySettings, EntryStatus, HttpEntry
-from meshswarm.model.network import Protocol
 from meshswarm.model.node import Node
 from meshswarm.network.endpoints import carries_traffic, chosen, endpoint_of
 from meshswarm.store.lookups.backups import RESUME, is_held
-from meshswarm.store.view import Table, View
-
-TABLES = (
-    Table.NODES,
-    Table.SERVICES,
-    Table.REVISIONS,
-    Table.TASKS,
-    Table.HTTP_ENTRIES,
-    Table.BACKUP_PLANS,
-    Table.CERTIFICATES,
-)
+from meshswarm.store.view import View
 
 Statuses = Mapping[NodeId, EntryStatus]
 
@@ -111,13 +101,6 @@ def narrowed(whole: Mapping[str, Any], filters: Sequence[Filter]) -> dict[str, A
 def listings(whole: Mapping[str, Any]) -> list[Listing]:
     """Return the tables of the document that have rows."""
     return [Listing(columns=one, rows=whole[key]) for key, one in _COLUMNS.items() if whole[key]]
-
-
-def closed_port(node: Node, settings: EntrySettings) -> str:
-    """Return why a working node cannot listen on one of the entry's ports; empty if it can."""
-    ports = (settings.http_port, settings.https_port) if carries_traffic(node) else ()
-    problems = (node.description.wire.port_problem(port, Protocol.TCP) for port in ports)
-    return next(filter(None, problems), "")
 
 
 def node_row(node: Node, statuses: Statuses, settings: EntrySettings) -> Row:

@@ -9,16 +9,11 @@ from attrs import evolve
 
 from meshswarm.actions.checks.floating_address import address_warnings, check_address
 from meshswarm.actions.checks.routes import left_outside, problems_after
+from meshswarm.actions.events import Accepted, Tell, info, warn, warning
 from meshswarm.actions.registries.deploying import resolved_service
 from meshswarm.actions.registries.pins import pinned, present_digest
 from meshswarm.actions.waiting.slots import Goal
-from meshswarm.cli.entry.option_values import AUTHORITIES
-from meshswarm.cli.entry.overview import TABLES, closed_port
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Options
-from meshswarm.cli.terminal.output import show
-from meshswarm.cli.terminal.progress import wait
-from meshswarm.cli.terminal.rows import effects
+from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
 from meshswarm.control.scheduling.filters import holds
 from meshswarm.entry.labels import site_of
@@ -28,66 +23,88 @@ from meshswarm.errors import Conflict, Invalid, RolledBack
 from meshswarm.features.entry.decide.traefik import START_FILE, service_of, start_file
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY, EntrySettings
+from meshswarm.model.network import Protocol
+from meshswarm.model.node import Node
 from meshswarm.model.resolve import Resolve
+from meshswarm.network.endpoints import carries_traffic
 from meshswarm.store.commands import PutConfig, PutService, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.topics.entry import ConfigureEntry
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
+
+TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.TASKS,
+    Table.HTTP_ENTRIES,
+    Table.BACKUP_PLANS,
+    Table.CERTIFICATES,
+)
+
+
+AUTHORITIES = {
+    "letsencrypt": "https://acme-v02.api.letsencrypt.org/directory",
+    "letsencrypt-staging": "https://acme-staging-v02.api.letsencrypt.org/directory",
+    "none": "",
+}
 
 
 async def put_entry(
-    client: Client, options: Options, changes: Mapping[str, Any], detach: bool, timeout_s: float
+    client: Client, changes: Mapping[str, Any], wait_s: float | None, tell: Tell
 ) -> None:
     """Store the changed settings, bring the services up to date, and wait until they run."""
     view = await client.read(*TABLES)
     settings = evolve(_present_settings(view), **changes)
     _check(view, settings)
     _check_for_outage(view, settings)
-    _check_address(view, settings)
+    _check_address(view, settings, tell)
     resolve = Resolve.ALWAYS if "image" in changes else Resolve.CHANGED
-    spec = await resolved_service(client, service_of(settings), resolve, options.on_notice)
+    spec = await resolved_service(client, service_of(settings), resolve, tell)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
     await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
-    commands = [PutService(spec=spec), *_attachments(view)]
+    commands = [PutService(spec=spec), *_attachments(view, tell)]
     for command in commands:
         done += (await client.propose(command)).effects
-    show(options, effects(done))
-    if detach:
+    tell(Accepted(tuple(done)))
+    if wait_s is None:
         return
     specs = {command.spec.name: command.spec.task for command in commands}
     try:
-        await wait(client, options, Goal(whole=frozenset(specs), specs=specs), timeout_s)
+        await wait(client, Goal(whole=frozenset(specs), specs=specs), wait_s, tell)
     except RolledBack:
-        await _restore(client, _present_settings(view), settings)
+        await _restore(client, _present_settings(view), settings, tell)
         raise
-    for problem in await problems_after(client, {ENTRY, *view.service_ids}, options.on_notice):
-        say(f"warning: {problem}")
+    warn(tell, await problems_after(client, {ENTRY, *view.service_ids}, tell))
     nodes = (await client.read(*TABLES)).sorted_nodes()
     closed = {node.name: problem for node in nodes if (problem := closed_port(node, settings))}
     for name, problem in closed.items():
-        say(f"warning: {name}: {problem}")
+        tell(warning(f"{name}: {problem}"))
     who = "not every node" if closed else "every node"
-    say(
-        f"{who} answers on ports {settings.http_port} and {settings.https_port}; "
-        "`meshswarm entry ls` shows the addresses for DNS"
+    tell(
+        info(
+            f"{who} answers on ports {settings.http_port} and {settings.https_port}; "
+            "`meshswarm entry ls` shows the addresses for DNS"
+        )
     )
 
 
-async def put_address(client: Client, options: Options, changes: Mapping[str, Any]) -> None:
+async def put_address(client: Client, changes: Mapping[str, Any], tell: Tell) -> None:
     """Store the changed settings of the floating address, and leave Traefik as it is."""
     view = await client.read(*TABLES)
     settings = evolve(_present_settings(view), **changes)
-    _check_address(view, settings)
-    show(options, effects((await client.propose(ConfigureEntry(settings=settings))).effects))
+    _check_address(view, settings, tell)
+    tell(Accepted((await client.propose(ConfigureEntry(settings=settings))).effects))
 
 
-def _check_address(view: View, settings: EntrySettings) -> None:
+def _check_address(view: View, settings: EntrySettings, tell: Tell) -> None:
     check_address(view, _present_settings(view), settings)
-    for warning in address_warnings(view, settings):
-        say(f"warning: {warning}")
+    warn(tell, address_warnings(view, settings))
 
 
-async def _restore(client: Client, former: EntrySettings, failed: EntrySettings) -> None:
+async def _restore(
+    client: Client, former: EntrySettings, failed: EntrySettings, tell: Tell
+) -> None:
     """Store the former settings again if Traefik was rolled back to them. Otherwise each later
     change would repeat the failed one."""
     view = await client.read(*TABLES)
@@ -100,7 +117,7 @@ async def _restore(client: Client, former: EntrySettings, failed: EntrySettings)
         await client.propose(ConfigureEntry(settings=former))
         await client.propose(PutConfig(name=ENTRY, data=_config(former)))
         await client.propose(PutService(spec=spec))
-        say("the entry has its former settings again")
+        tell(info("the entry has its former settings again"))
 
 
 def removal(view: View) -> RemoveService | None:
@@ -184,7 +201,7 @@ def _config(settings: EntrySettings) -> bytes:
     return packed.getvalue()
 
 
-def _attachments(view: View) -> Iterator[PutService]:
+def _attachments(view: View, tell: Tell) -> Iterator[PutService]:
     """Yield the commands that put services with labels into the entry's network.
 
     Nobody has checked who wrote those labels. So labels that could get another stack's requests
@@ -195,7 +212,14 @@ def _attachments(view: View) -> Iterator[PutService]:
         spec = attached(service.spec)
         others = (one for one in specs.values() if owner_of(one) != owner_of(spec))
         if why := next(trespasses(spec, others), ""):
-            say(f"warning: {spec.name} is not routed until you deploy it again: {why}")
+            tell(warning(f"{spec.name} is not routed until you deploy it again: {why}"))
         else:
             specs[service.id] = spec
             yield PutService(spec=spec, version=service.version)
+
+
+def closed_port(node: Node, settings: EntrySettings) -> str:
+    """Return why a working node cannot listen on one of the entry's ports; empty if it can."""
+    ports = (settings.http_port, settings.https_port) if carries_traffic(node) else ()
+    problems = (node.description.wire.port_problem(port, Protocol.TCP) for port in ports)
+    return next(filter(None, problems), "")
