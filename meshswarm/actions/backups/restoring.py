@@ -121,6 +121,11 @@ def state_of(view: View, row: Restore) -> str:
     }.get(row.phase, f"failed: {row.failure}" if row.failure else success)
 
 
+async def begin(client: Client, rows: Sequence[Restore]) -> None:
+    """Begin planned restores, which the cluster completes on its own."""
+    await client.propose(BeginRestores(restores=tuple(rows)))
+
+
 async def restore(
     client: Client, rows: Sequence[Restore], *, timeout_s: float = WAIT_S, tell: Tell = ignore
 ) -> list[Restore]:

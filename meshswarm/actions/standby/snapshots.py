@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, info, warning
-from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch
+from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, set_with
 from meshswarm.actions.waiting.wait import WAIT_S
 from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
@@ -24,6 +24,7 @@ from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
 from meshswarm.store.lookups.volume_sets import members_of, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot, RestoreSnapshot
 from meshswarm.store.view import Table, View
 
@@ -209,3 +210,9 @@ def snapshots_for(
 
 def _revisions_in_words(numbers: Collection[int]) -> list[str]:
     return [f"it has one for {listed([str(one) for one in sorted(numbers)])}"] if numbers else []
+
+
+async def drop(client: Client, volume: str, name: str) -> Outcome:
+    """Delete a snapshot of the volume's set on all nodes."""
+    row = set_with(await client.read(Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS), volume)
+    return await client.propose(DropSnapshot(id=row.id, name=name))

@@ -22,7 +22,6 @@ from meshswarm.cli.terminal.timestamps import instant_of
 from meshswarm.client import Client
 from meshswarm.formats.wording import listed, span
 from meshswarm.pacing import wall_clock
-from meshswarm.store.topics.backups import BeginRestores
 
 STATUS = "meshswarm backup status"
 
@@ -162,7 +161,7 @@ def _restore_data(
 
     async def work(client: Client, *, tell: Tell) -> None:
         if detach:
-            await client.propose(BeginRestores(restores=tuple(rows)))
+            await restoring.begin(client, rows)
         ended = (
             rows if detach else await restoring.restore(client, rows, timeout_s=timeout, tell=tell)
         )

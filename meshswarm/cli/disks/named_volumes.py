@@ -4,10 +4,10 @@ import time
 from collections.abc import Sequence
 
 from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
-from meshswarm.cli.disks.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.volume_copies import Copies, Copy
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.output import Listing, Row
 from meshswarm.cli.terminal.rows import node_name
 from meshswarm.client import Client
@@ -39,7 +39,7 @@ class Lister:
         if view.held_volumes != self._held or time.monotonic() > self._asked_s + ASK_AGAIN_S:
             answers = await survey(client, view.sorted_nodes(), _KINDS, self._sizes_within_s)
             if answers.silent != self._answers.silent:
-                answers.warn()
+                answers.warn(say_notice)
             if self._held is None and self._sizes_within_s:
                 _say_unmeasured(view, answers)
             self._answers, self._held, self._asked_s = answers, view.held_volumes, time.monotonic()
@@ -62,7 +62,7 @@ async def inspected(
     """Return a document for each of these volumes on each node that has it."""
     view = await client.read(*TABLES)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
-    answers.warn()
+    answers.warn(say_notice)
     copies = Copies(view, answers.items)
     return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
 
@@ -78,7 +78,7 @@ async def remove_named(
     """Remove these volumes, and add each to `done`. All names are checked before the first goes."""
     view = await client.read(*TABLES)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, 0)
-    answers.warn()
+    answers.warn(say_notice)
     copies, needs, planned = Copies(view, answers.items), Needs(view), []
     for name in dict.fromkeys(names):
         refuse_path(name)
@@ -99,7 +99,7 @@ async def remove_named(
             needs.check(copy.node_id, item, force=force)
             planned.append((view.nodes[copy.node_id], item))
     for node, item in planned:
-        await remove(client, view, node, item, force=force)
+        await remove(client, view, node, item, force=force, tell=say_notice)
         done.append(Finding(node=node, item=item, size_bytes=item.size_bytes, effect=REMOVED))
 
 

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.volumes.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
 from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks.prune_plan import FAILED, KEPT, REMOVED, UNUSED, Finding, listing, unused
-from meshswarm.cli.disks.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import cells, plain_table, show
 from meshswarm.client import Client
@@ -38,7 +38,7 @@ class Scope:
 def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
     """Prune the nodes, and print the result. Raises `Unavailable` if some were left out."""
     findings, answers = ask(options, lambda client: find(client, scope))
-    answers.warn()
+    answers.warn(say_notice)
     denials: list[Denied] = []
     if not any(one.effect == UNUSED for one in findings):
         summary = "nothing to remove"
@@ -98,7 +98,7 @@ async def carry_out(
         try:
             if one.item is None:
                 return evolve(await _tidy(client, one.node, dry_run=False), effect=REMOVED)
-            await remove(client, view, one.node, one.item)
+            await remove(client, view, one.node, one.item, tell=say_notice)
         except MeshswarmError as error:
             if isinstance(error, Denied):
                 denials.append(error)

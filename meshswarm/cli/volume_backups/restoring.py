@@ -11,12 +11,12 @@ from typing import BinaryIO
 import typer
 from attrs import evolve
 
+from meshswarm.actions.volumes.transfers import begin_restore, follow, target_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.volume_backups.kept import ANSWER_S, keepers, streamed
 from meshswarm.cli.volume_backups.saving import TABLES, progress
-from meshswarm.cli.volume_transfers.commands import follow
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.features.volume_backups.file import PIECE_BYTES, Note, Unpacker
@@ -26,12 +26,8 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model import volume_backup as backups
 from meshswarm.model.volume_backup import Upload
-from meshswarm.model.volume_transfer import TransferKind
-from meshswarm.store.lookups.set_prospects import check_restore
-from meshswarm.store.lookups.volume_backups import holders, is_lost, node_with
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on
-from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.view import View
 
 
@@ -60,31 +56,6 @@ def opened(source: str) -> Iterator[BinaryIO | str]:
         yield file
 
 
-def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeId | None]:
-    """Return the node to restore onto, and the lost node whose place it takes, if any."""
-    target, held = node_with(view, volume, named, "--node"), holders(view, volume)
-    if is_lost(view, target):
-        raise Conflict(
-            f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"
-        )
-    check_restore(view, volume, target)
-    if not held or target in held:
-        return target, None
-    lost = [one for one in held if is_lost(view, one)]
-    if len(lost) == 1:
-        return target, lost[0]
-    names = ", ".join(name_of(view, one) for one in lost or held)
-    if lost:
-        raise Conflict(
-            f"each of the lost nodes {names} had its own {volume}",
-            hint=f"give up all but one: meshswarm volume forget {volume} --node NODE",
-        )
-    raise Conflict(
-        f"{volume} is on {names}, so no task would use a copy on {name_of(view, target)}",
-        hint="restore it where it is, and then use `meshswarm volume move`",
-    )
-
-
 async def restore_from(
     client: Client, source: BinaryIO | str, volume: str, node: str | None, *, force: bool
 ) -> None:
@@ -100,23 +71,12 @@ async def restore_from(
     note = await _stage(link, upload, pieces)
     say(f"checked the backup of {note.volume} from {instant(note.created_at_ms)}")
     try:
-        # During a long upload the volume may have moved, or its lost node may have returned.
-        _, lost = target_of(await client.read(*TABLES), volume, target)
-        await client.propose(
-            BeginTransfer(
-                id=upload.id,
-                kind=TransferKind.RESTORE,
-                names=(volume,),
-                source=target,
-                target=target,
-                replaces=lost,
-            )
-        )
+        lost = await begin_restore(client, upload, target)
     except (Conflict, Denied, Invalid):
         await link.call(backups.DISCARD, codec.unstructure(upload), timeout_s=ANSWER_S)
         raise
     try:
-        await follow(client, upload.id)
+        await follow(client, upload.id, say_notice)
     except asyncio.CancelledError:
         say("interrupted: the cluster completes the restore; `meshswarm volume moves` shows it")
         raise

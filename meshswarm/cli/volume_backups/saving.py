@@ -1,28 +1,25 @@
 """Write a new or a kept backup to a file."""
 
 import asyncio
-import secrets
 import sys
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
+from meshswarm.actions.volumes.transfers import tasks_stopped
 from meshswarm.cli.cluster.status_tables import size
-from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.cli.terminal.whole_file import written
 from meshswarm.cli.volume_backups.kept import keepers, streamed
 from meshswarm.client import Client
-from meshswarm.errors import Conflict
 from meshswarm.features.volume_backups.file import Unpacker
 from meshswarm.formats import codec
-from meshswarm.model.volume_backup import MAKE, READ, BackupSource, BackupSpec
-from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.model.volume_backup import MAKE, READ, BackupSpec
 from meshswarm.store.lookups.volume_backups import source_of
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
 from meshswarm.store.view import Table
 
 TABLES = (
@@ -35,8 +32,6 @@ TABLES = (
     Table.VOLUME_TRANSFERS,
 )
 
-RENEW_S = 15.0
-"""How often `--stop` tells the cluster that it still reads. Without that, the tasks start again."""
 
 DRAW_S = 0.2
 
@@ -47,7 +42,7 @@ async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -
     source = source_of(view, spec, "--node")
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
     with written(path) as file:
-        async with _stopped(client, source) if stop else nullcontext():
+        async with tasks_stopped(client, source, say_notice) if stop else nullcontext():
             total, last = await _copy(pieces, file, "the received backup")
         file.write(last)
     say(f"saved {spec.volume} of {name_of(view, source.node_id)}: {size(total)}")
@@ -99,44 +94,3 @@ async def _copy(
                 show(total)
     check.finish()
     return total, last
-
-
-@asynccontextmanager
-async def _stopped(client: Client, source: BackupSource) -> AsyncIterator[None]:
-    """Keep the volume's tasks stopped during the block. Raises `Conflict` if they were not."""
-    begin = BeginTransfer(
-        id=secrets.token_hex(6),
-        kind=TransferKind.BACKUP,
-        names=(source.volume,),
-        source=source.node_id,
-        target=source.node_id,
-    )
-
-    async def renew() -> None:
-        while True:
-            await asyncio.sleep(RENEW_S)
-            await client.propose(begin)
-
-    await client.propose(begin)
-    say(f"the tasks that use {source.volume} stop until it is saved")
-    try:
-        async with asyncio.TaskGroup() as group:
-            renewing = group.create_task(renew(), name="keep tasks stopped")
-            await _until_stopped(client, begin.id)
-            yield
-            renewing.cancel()
-        await client.propose(begin)
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
-    finally:
-        await client.propose(CancelTransfer(id=begin.id))
-
-
-async def _until_stopped(client: Client, transfer_id: str) -> None:
-    async with aclosing(client.watch(Table.VOLUME_TRANSFERS)) as views:
-        async for view in views:
-            row = view.volume_transfers.get(transfer_id)
-            if row is not None and row.phase is TransferPhase.COPYING:
-                return
-            if row is not None and not row.phase.is_open:
-                raise Conflict(f"the backup was given up: {row.message or 'it was cancelled'}")

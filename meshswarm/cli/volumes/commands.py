@@ -1,29 +1,22 @@
 """`meshswarm volume`: show which node has the volumes of which slot, and give up lost ones."""
 
+from functools import partial
 from typing import Annotated
 
 import typer
 
-from meshswarm.cli.contexts.connection import ask
+from meshswarm.actions.volumes import survey
 from meshswarm.cli.disks import commands as disks
 from meshswarm.cli.disks.named_volumes import Lister
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, Stale, options_of
-from meshswarm.cli.terminal.output import show
-from meshswarm.cli.terminal.rows import effects
+from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.volume_backups import commands as backups
 from meshswarm.cli.volume_transfers import commands as volume_move
 from meshswarm.cli.volumes import asides, standby
-from meshswarm.client import Client
-from meshswarm.ids import NodeId
-from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import TABLES
-from meshswarm.store.lookups.set_prospects import copies_in_words
-from meshswarm.store.lookups.volume_sets import set_among
-from meshswarm.store.topics.volumes import ForgetVolumes
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import Table
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -93,35 +86,8 @@ def forget(
 
     Example: `meshswarm volume forget shop_data --node n1`
     """
-
-    async def work(client: Client) -> list[tuple[str, str]]:
-        view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS)
-        done: list[tuple[str, str]] = []
-        for node_id in [_node_id(view, name) for name in node]:
-            command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
-            done += (await client.propose(command)).effects
-            if (row := set_among(view, volumes, (node_id,))) is not None:
-                lost = copies_in_words(view, row)
-                say(f"its node keeps {row.title} aside{lost and f'; this deletes {lost}'}")
-        return done
-
-    options = options_of(ctx, output)
-    show(options, effects(ask(options, work)))
-
-
-def _nodes_of(held: HeldVolumes) -> list[NodeId]:
-    """Return the nodes that have volumes of the slot: first the one that it used last."""
-    others = sorted(set(held.elsewhere.values()))
-    return others if held.node_id is None else [held.node_id, *others]
-
-
-def _node_id(view: View, text: str) -> NodeId:
-    """Return the id of the named node. A node that has left the cluster is named by its id."""
-    for held in view.held_volumes.values():
-        for node_id in _nodes_of(held):
-            if node_id == text and node_id not in view.nodes:
-                return node_id
-    return view.find_node(text).id
+    action = partial(survey.forget, volumes=volumes, nodes=node, force=force)
+    act(options_of(ctx, output), action, "meshswarm volume ls")
 
 
 app.command("move")(volume_move.move)

@@ -18,7 +18,7 @@ from meshswarm.client import Client
 from meshswarm.model.volume_set import KeptSnapshot
 from meshswarm.store.handlers.standby.volume_sets import find_kept
 from meshswarm.store.lookups.volume_sets import sorted_sets
-from meshswarm.store.topics.volume_sets import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_sets import KeepSnapshot
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
@@ -163,10 +163,6 @@ def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Outpu
 
     Example: `meshswarm volume snapshot rm shop_data kept-412-1767225600000`
     """
-
-    async def work(client: Client) -> tuple[tuple[str, str], ...]:
-        row = takeovers.set_with(await client.read(*TABLES), volume)
-        return (await client.propose(DropSnapshot(id=row.id, name=snapshot))).effects
-
     options = options_of(ctx, output)
-    show(options, effects(ask(options, work)))
+    outcome = ask(options, lambda client: snapshots.drop(client, volume, snapshot))
+    show(options, effects(outcome.effects))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.disks.survey import Survey
+from meshswarm.actions.volumes.survey import Survey
 from meshswarm.cli.main import main
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.task import TaskState

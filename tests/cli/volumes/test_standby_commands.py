@@ -28,7 +28,7 @@ def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded,
     assert 0 == guarded.run("volume ls")
     assert "standby on n2 whole, lag 1.5 s" in guarded.out
     monkeypatch.setattr(copies, "ANSWER_S", 0)
-    monkeypatch.setattr("meshswarm.cli.disks.survey.ANSWER_S", 0)
+    monkeypatch.setattr("meshswarm.actions.volumes.survey.ANSWER_S", 0)
     guarded.hanging = {"n2"}
     ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
     assert ("n2", "whole", None) == (copy["node"], copy["state"], copy["lag_ms"])

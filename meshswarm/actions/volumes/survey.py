@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from attrs import Factory, define, evolve
 
-from meshswarm.cli.terminal.messages import say
+from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warning
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.formats import codec
@@ -23,11 +23,12 @@ from meshswarm.model.disk_use import (
 )
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.set_prospects import copies_in_words
 from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.topics.volumes import ForgetVolumes
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 MAX_TOGETHER = 16
 """How many nodes are asked at once."""
@@ -46,10 +47,10 @@ class Survey:
     items: dict[NodeId, list[Item]] = Factory(dict)
     silent: dict[str, str] = Factory(dict)
 
-    def warn(self) -> None:
+    def warn(self, tell: Tell = ignore) -> None:
         """Name the nodes that did not answer."""
         for name, why in sorted(self.silent.items()):
-            say(f"warning: no answer from {name}: {why}")
+            tell(warning(f"no answer from {name}: {why}"))
 
 
 def chosen_nodes(view: View, names: Sequence[str] | None) -> list[Node]:
@@ -100,7 +101,7 @@ async def survey(
 
 
 async def remove(
-    client: Client, view: View, node: Node, item: Item, *, force: bool = False
+    client: Client, view: View, node: Node, item: Item, *, force: bool = False, tell: Tell = ignore
 ) -> None:
     """Remove an item, and release the slots that a volume binds to the node.
 
@@ -116,6 +117,40 @@ async def remove(
         with suppress(Conflict, NotFound):
             await client.propose(ForgetVolumes(node_id=node.id, names=names, if_unused=True))
     if row is not None and row.names != (item.id,):
-        say(f"{item.id} leaves its standby too; snapshots have it until its whole set is removed")
+        tell(
+            info(
+                f"{item.id} leaves its standby too; snapshots have it until its whole set is removed"
+            )
+        )
     elif row is not None and (lost := copies_in_words(view, row)):
-        say(f"with {item.id}, this deletes {lost}")
+        tell(info(f"with {item.id}, this deletes {lost}"))
+
+
+async def forget(
+    client: Client, volumes: Sequence[str], nodes: Sequence[str], *, force: bool = False, tell: Tell
+) -> None:
+    """Let tasks start without the data that these nodes have in these volumes."""
+    view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS)
+    done: Effects = ()
+    for node_id in [_node_id(view, name) for name in nodes]:
+        command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
+        done += (await client.propose(command)).effects
+        if (row := set_among(view, volumes, (node_id,))) is not None:
+            lost = copies_in_words(view, row)
+            tell(info(f"its node keeps {row.title} aside{lost and f'; this deletes {lost}'}"))
+    tell(Accepted(done))
+
+
+def _nodes_of(held: HeldVolumes) -> list[NodeId]:
+    """Return the nodes that have volumes of the slot: first the one that it used last."""
+    others = sorted(set(held.elsewhere.values()))
+    return others if held.node_id is None else [held.node_id, *others]
+
+
+def _node_id(view: View, text: str) -> NodeId:
+    """Return the id of the named node. A node that has left the cluster is named by its id."""
+    for held in view.held_volumes.values():
+        for node_id in _nodes_of(held):
+            if node_id == text and node_id not in view.nodes:
+                return node_id
+    return view.find_node(text).id

@@ -1,0 +1,1 @@
+"""Look at the volumes of all nodes, and move, restore and remove them."""

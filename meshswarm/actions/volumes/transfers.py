@@ -1,0 +1,222 @@
+"""Move a volume with its tasks, keep them stopped for a backup, or put a restored one in place."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+
+from meshswarm.actions.events import Accepted, Tell, ignore, info, warning
+from meshswarm.actions.standby import takeovers
+from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.wait import TABLES, wait
+from meshswarm.client import Client
+from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.control.volumes.transfer_locks import state_of
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTimedOut
+from meshswarm.features.volume_transfers.decide import holder_of, plan_move
+from meshswarm.formats.wording import listed, span
+from meshswarm.ids import NodeId
+from meshswarm.model.volume_backup import BackupSource, Upload
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.store.lookups.set_prospects import check_restore
+from meshswarm.store.lookups.volume_backups import holders, node_with
+from meshswarm.store.lookups.volume_sets import sets_by_volume
+from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using, unfinished
+from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.view import Table, View
+
+START_S = 300.0
+"""How long to wait for the tasks once their data has moved."""
+
+
+RENEW_S = 15.0
+"""How often `--stop` tells the cluster that it still reads. Without that, the tasks start again."""
+
+
+async def move_volume(
+    client: Client,
+    volume: str,
+    source: str | None,
+    to: str,
+    force: bool,
+    detach: bool,
+    timeout_s: float | None,
+    tell: Tell,
+) -> None:
+    """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
+    view = await client.read(*TABLES)
+    in_set = sets_by_volume(view).get(volume)
+    if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
+        await takeovers.move(
+            client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell
+        )
+        return
+    target = view.find_node(to)
+    holder = holder_of(view, volume) if source is None else view.find_node(source).id
+    begun = transfer_using(view, holder, volume)
+    if holder == target.id:
+        if begun is not None and begun.target != holder:
+            hint = f"meshswarm volume move {volume} --cancel"
+            raise Conflict(f"{volume} is being moved away from {target.name}", hint=hint)
+        tell(Accepted(((volume, "unchanged"),)))
+        return
+    plan = plan_move(view, volume, holder, target)
+    if begun is not None and begun.target == target.id:
+        move_id = begun.id
+    elif plan.unnamed and not force:
+        raise Conflict(
+            f"the unnamed volumes of {listed(plan.unnamed)} cannot move",
+            hint="with --force their data is deleted, and the tasks start with new ones",
+        )
+    else:
+        move_id, kind = secrets.token_hex(6), TransferKind.MOVE
+        await client.propose(
+            BeginTransfer(id=move_id, kind=kind, names=plan.names, source=holder, target=target.id)
+        )
+    if others := plan.names[1:]:
+        tell(info(f"also moving {listed(others)}, which the same tasks need"))
+    start_s = START_S if detach else await _follow_within(client, move_id, volume, timeout_s, tell)
+    tell(Accepted(tuple((name, "moving" if detach else "moved") for name in plan.names)))
+    if plan.services and not detach:
+        await wait(client, Goal(whole=frozenset(plan.services)), start_s, tell)
+
+
+async def _follow_within(
+    client: Client, move_id: str, volume: str, timeout_s: float | None, tell: Tell
+) -> float:
+    """Follow a move, and return how many seconds are left to wait for its tasks."""
+    if timeout_s is None:
+        await follow(client, move_id, tell)
+        return START_S
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s
+    try:
+        async with asyncio.timeout_at(deadline_s):
+            await follow(client, move_id, tell)
+    except TimeoutError:
+        raise WaitTimedOut(
+            f"{volume} has not moved within {span(1_000 * timeout_s)}; the cluster continues",
+            hint="`meshswarm volume moves` shows how far it is, and "
+            f"`meshswarm volume move {volume} --cancel` gives it up",
+        ) from None
+    return max(deadline_s - loop.time(), 1.0)
+
+
+async def follow(client: Client, transfer_id: str, tell: Tell = ignore) -> None:
+    """Show the progress of a move or restore until the new data is in use; raise if it fails."""
+
+    said = warned = ""
+    async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
+        async for view in views:
+            if (row := view.volume_transfers.get(transfer_id)) is None:
+                continue  # this manager has not applied the beginning yet
+            state = state_of(view, row)
+            if row.message != warned and not row.phase.is_failure:
+                tell(warning(f"{(warned := row.message)}"))
+            if row.phase.is_open:
+                if state != said:
+                    tell(info(f"{row.names[0]}: {(said := state)}"))
+            elif row.worker is None or row.obstacle or is_lost(view, row.worker):
+                if row.phase.is_failure:
+                    raise MeshswarmError(f"{title_of(view, row)} was given up: {state}")
+                if row.worker is not None:
+                    tell(warning(f"{state}"))
+                return
+
+
+async def cancel_transfer(
+    client: Client, volume: str, source: str | None, force: bool, tell: Tell
+) -> None:
+    """Give up the move or restore of the volume."""
+    view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
+    if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:
+        await takeovers.cancel_move(client, in_set, tell)
+        return
+    rows = [row for row in unfinished(view) if volume in row.names and row.phase.is_open]
+    if source is not None:
+        rows = [row for row in rows if row.source == view.find_node(source).id]
+    if not rows:
+        raise NotFound(f"{volume} is not being moved", hint="meshswarm volume moves")
+    if len(rows) > 1:
+        raise Invalid(f"{volume} is being moved from several nodes", hint="add --from NODE")
+    await client.propose(CancelTransfer(id=rows[0].id, force=force))
+    tell(Accepted(tuple((name, "cancelled") for name in rows[0].names)))
+
+
+@asynccontextmanager
+async def tasks_stopped(client: Client, source: BackupSource, tell: Tell) -> AsyncIterator[None]:
+    """Keep the volume's tasks stopped during the block. Raises `Conflict` if they were not."""
+    begin = BeginTransfer(
+        id=secrets.token_hex(6),
+        kind=TransferKind.BACKUP,
+        names=(source.volume,),
+        source=source.node_id,
+        target=source.node_id,
+    )
+
+    async def renew() -> None:
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await client.propose(begin)
+
+    await client.propose(begin)
+    tell(info(f"the tasks that use {source.volume} stop until it is saved"))
+    try:
+        async with asyncio.TaskGroup() as group:
+            renewing = group.create_task(renew(), name="keep tasks stopped")
+            await _until_stopped(client, begin.id)
+            yield
+            renewing.cancel()
+        await client.propose(begin)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    finally:
+        await client.propose(CancelTransfer(id=begin.id))
+
+
+async def _until_stopped(client: Client, transfer_id: str) -> None:
+    async with aclosing(client.watch(Table.VOLUME_TRANSFERS)) as views:
+        async for view in views:
+            row = view.volume_transfers.get(transfer_id)
+            if row is not None and row.phase is TransferPhase.COPYING:
+                return
+            if row is not None and not row.phase.is_open:
+                raise Conflict(f"the backup was given up: {row.message or 'it was cancelled'}")
+
+
+def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeId | None]:
+    """Return the node to restore onto, and the lost node whose place it takes, if any."""
+    target, held = node_with(view, volume, named, "--node"), holders(view, volume)
+    if is_lost(view, target):
+        raise Conflict(
+            f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"
+        )
+    check_restore(view, volume, target)
+    if not held or target in held:
+        return target, None
+    lost = [one for one in held if is_lost(view, one)]
+    if len(lost) == 1:
+        return target, lost[0]
+    names = ", ".join(name_of(view, one) for one in lost or held)
+    if lost:
+        raise Conflict(
+            f"each of the lost nodes {names} had its own {volume}",
+            hint=f"give up all but one: meshswarm volume forget {volume} --node NODE",
+        )
+    raise Conflict(
+        f"{volume} is on {names}, so no task would use a copy on {name_of(view, target)}",
+        hint="restore it where it is, and then use `meshswarm volume move`",
+    )
+
+
+async def begin_restore(client: Client, upload: Upload, target: NodeId) -> NodeId | None:
+    """Put an uploaded backup in place. Return the lost node whose place the target takes."""
+    # During a long upload the volume may have moved, or its lost node may have returned.
+    _, lost = target_of(await client.read(*TABLES), upload.volume, target)
+    kind, names = TransferKind.RESTORE, (upload.volume,)
+    await client.propose(
+        BeginTransfer(
+            id=upload.id, kind=kind, names=names, source=target, target=target, replaces=lost
+        )
+    )
+    return lost
