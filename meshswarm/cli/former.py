@@ -25,7 +25,6 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.stack_plan import StackPlan
 from meshswarm.actions.waiting import crash_output
 from meshswarm.actions.waiting.slots import Goal
-from meshswarm.cli.contexts.files import current, existing
 from meshswarm.cli.services.update.spec_edits import joined
 from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Options
@@ -33,6 +32,7 @@ from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
+from meshswarm.contexts.files import current, existing
 from meshswarm.forecast.forecast import Forecast
 from meshswarm.model.node import Availability
 from meshswarm.model.resolve import Resolve

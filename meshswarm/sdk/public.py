@@ -8,8 +8,8 @@ from pathlib import Path
 from meshswarm.actions.events import Result, Tell, ignore, info
 from meshswarm.actions.logs.order import Line
 from meshswarm.actions.stacks.report import DeployReport
-from meshswarm.cli.contexts import connection
-from meshswarm.cli.contexts.files import current, file_named
+from meshswarm.contexts.connection import connect_by
+from meshswarm.contexts.files import current, file_named
 from meshswarm.errors import MeshswarmError
 from meshswarm.sdk.blocking import Cluster, in_thread
 from meshswarm.sdk.cluster import AsyncCluster, FilePath
@@ -58,7 +58,7 @@ class Connection:
         self._is_open = True
         try:
             async with (
-                connection.connect(file, on_wait=lambda why: tell(info(why))) as client,
+                connect_by(file, on_wait=lambda why: tell(info(why))) as client,
                 open_streams() as streams,
             ):
                 yield AsyncCluster(client, streams, tell)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cli.contexts.line import context_of
 from meshswarm.cli.main import main
+from meshswarm.contexts.line import context_of
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.ids import node_id_of
 from meshswarm.mesh import keys

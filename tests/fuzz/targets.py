@@ -20,7 +20,6 @@ import dns.message
 
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
 from meshswarm.agent.saved.state_file import MemoryFile
-from meshswarm.cli.contexts.line import context_of, line_of
 from meshswarm.cluster.consensus import wire
 from meshswarm.cluster.journal import records as records
 from meshswarm.cluster.journal import segments
@@ -29,6 +28,7 @@ from meshswarm.cluster.journal.records import Identity
 from meshswarm.cluster.journal.scan import examine
 from meshswarm.cluster.snapshots import files as snapshots
 from meshswarm.compose.load import load
+from meshswarm.contexts.line import context_of, line_of
 from meshswarm.errors import Conflict, Corrupt, Invalid, MeshswarmError
 from meshswarm.formats import codec, pasted_line
 from meshswarm.ids import ClusterId, Index, NodeId, TaskId, Term

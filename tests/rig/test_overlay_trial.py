@@ -10,8 +10,8 @@ import pytest
 
 from meshswarm.actions.hosts import overlay_trial
 from meshswarm.cli.contexts.connection import ask, connect
-from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
 from meshswarm.cli.terminal.options import Options
+from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.devices import WIRE
 from tests.support.dev import Dev, eventually

@@ -24,7 +24,6 @@ from meshswarm.agent.agent import Agent
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.task_record import Exit, Held
-from meshswarm.cli.dev.processes import die_with_parent
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
@@ -33,6 +32,7 @@ from meshswarm.mesh.limits import DEFAULT_LIMITS
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
+from meshswarm.node.process_files import die_with_parent
 from meshswarm.store.assignments import Assignment
 
 STEP = 25

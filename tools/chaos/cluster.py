@@ -17,7 +17,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
+from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from tools.rig.rig import Rig
 
 CLIENTS = "clients"

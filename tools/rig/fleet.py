@@ -18,7 +18,7 @@ from typing import IO
 
 from attrs import frozen
 
-from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
+from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.model.service import RuntimeKind
 from tests.support.docker_engine import put_image
 from tools.rig.engine import Engine

@@ -8,9 +8,9 @@ from meshswarm.actions.events import Effects, Tell, info, warning
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.calls.status_request import ask_each
 from meshswarm.cli.cluster.status_tables import votes_of
-from meshswarm.cli.contexts.known_managers import manager_peers
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.contexts.known_managers import manager_peers
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId

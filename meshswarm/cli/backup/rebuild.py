@@ -21,10 +21,7 @@ from meshswarm.cli.backup.commands import read_with
 from meshswarm.cli.backup.restore import ORIGIN, begin_with, origin_of
 from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.backup.secret import VARIABLE
-from meshswarm.cli.contexts import named
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.contexts.files import named_contexts, named_folder
-from meshswarm.cli.contexts.line import context_in
 from meshswarm.cli.hosts.dialogue import new_job, opened
 from meshswarm.cli.hosts.over_ssh import Choices, form_cluster
 from meshswarm.cli.nodes.new_node import Place, address_of
@@ -34,6 +31,9 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.cli.terminal.question import confirm
+from meshswarm.contexts import named
+from meshswarm.contexts.files import named_contexts, named_folder
+from meshswarm.contexts.line import context_in
 from meshswarm.control.networks import pool_of
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.keys import Secret

@@ -8,14 +8,14 @@ import typer
 from meshswarm.actions.clients import add_client, present_clients, revoke_clients
 from meshswarm.cli.clients import credentials as client_credentials
 from meshswarm.cli.contexts.connection import ask, cluster_used
-from meshswarm.cli.contexts.line import PortableContext, line_of
-from meshswarm.cli.contexts.text import context_text
 from meshswarm.cli.terminal.complete import complete_client, complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects, instant
+from meshswarm.contexts.line import PortableContext, line_of
+from meshswarm.contexts.text import context_text
 from meshswarm.formats.wording import age
 from meshswarm.mesh import keys
 from meshswarm.model.access import AccessRole

@@ -15,7 +15,6 @@ from meshswarm.cli.cluster import join_tokens, lock
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.cluster.recover import recover
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.contexts.known_managers import doubt_managers
 from meshswarm.cli.hosts import commands as hosts
 from meshswarm.cli.nodes.joining import init
 from meshswarm.cli.terminal.complete import complete_node
@@ -32,6 +31,7 @@ from meshswarm.cli.terminal.output import (
 from meshswarm.cli.terminal.rows import instant
 from meshswarm.cli.terminal.tables import hanging
 from meshswarm.client import Client
+from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.errors import KeyRefused, MeshswarmError
 from meshswarm.ids import Index
 from meshswarm.pacing.wall_clock import now_ms

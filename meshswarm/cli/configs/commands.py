@@ -9,9 +9,9 @@ import typer
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.nodes.add_node import add_node
-from meshswarm.cli.nodes.new_cluster import nodes_on_hosts, write_cluster
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.pair_arguments import split_pair
+from meshswarm.contexts.new_cluster import nodes_on_hosts, write_cluster
 
 app = typer.Typer(
     no_args_is_help=True,

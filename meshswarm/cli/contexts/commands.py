@@ -6,8 +6,15 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.contexts import named as named_contexts
-from meshswarm.cli.contexts.files import (
+from meshswarm.cli.terminal.complete import complete_context
+from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Output, options_of
+from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
+from meshswarm.cli.terminal.pasted_argument import payload_of
+from meshswarm.cli.terminal.rows import effects
+from meshswarm.contexts import named as named_contexts
+from meshswarm.contexts.files import (
     Found,
     choice,
     choose,
@@ -16,16 +23,9 @@ from meshswarm.cli.contexts.files import (
     existing,
     file_named,
 )
-from meshswarm.cli.contexts.line import context_of, line_in, line_of
-from meshswarm.cli.contexts.named import portable
-from meshswarm.cli.contexts.own_node import is_node_file
-from meshswarm.cli.terminal.complete import complete_context
-from meshswarm.cli.terminal.listing import Filters, filtered, parse_filters
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import Output, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_document
-from meshswarm.cli.terminal.pasted_argument import payload_of
-from meshswarm.cli.terminal.rows import effects
+from meshswarm.contexts.line import context_of, line_in, line_of
+from meshswarm.contexts.named import portable
+from meshswarm.contexts.own_node import is_node_file
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.formats.pasted_line import CONTEXT
 from meshswarm.settings import load_client_context

@@ -6,7 +6,7 @@ import typer
 from attrs import evolve
 from typer.core import TyperOption
 
-from meshswarm.cli.contexts.files import file_named
+from meshswarm.contexts.files import file_named
 
 
 def add_context_option(command: Any) -> None:

@@ -9,9 +9,7 @@ from attrs import field, frozen
 
 from meshswarm.answers import ManagerStatus
 from meshswarm.cli.cluster.status_tables import leader_of
-from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.processes import Pulse
 from meshswarm.cli.dev.recovery import Recovery, recovery_of
 from meshswarm.client import Client
 from meshswarm.control.volumes.host_volumes import held_by
@@ -20,6 +18,8 @@ from meshswarm.ids import NodeId, Term
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task
 from meshswarm.model.volume import LostNode
+from meshswarm.node import process_files as processes
+from meshswarm.node.process_files import Pulse
 from meshswarm.store.view import Table, View
 
 START_S = 30.0

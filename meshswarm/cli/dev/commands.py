@@ -11,13 +11,13 @@ from meshswarm.cli.cluster.status_tables import leader_of
 from meshswarm.cli.dev import layout
 from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.processes import Pulse, noted, pulse
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
 from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import count, seconds
+from meshswarm.node.process_files import Pulse, noted, pulse
 from meshswarm.reports.plain import plain
 
 app = typer.Typer()

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from meshswarm.agent.runtimes.procfs import Mark, send
 from meshswarm.cli.dev import layout as layouts
-from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.hosts import Remains, end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
-from meshswarm.cli.dev.processes import Pulse
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
+from meshswarm.node import process_files as processes
+from meshswarm.node.process_files import Pulse
 
 ANSWER_S = 10.0
 """The time that a process has to react. A supervisor first ends its nodes."""

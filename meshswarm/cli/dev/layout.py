@@ -19,14 +19,14 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.contexts.files import (
+from meshswarm.contexts.files import (
     dev_context,
     dev_contexts,
     dev_ended,
     dev_record,
     dev_supervisor,
 )
-from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
+from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.model.service import RuntimeKind
 

@@ -16,7 +16,7 @@ from meshswarm.actions.events import Accepted, Event, Level, Notice
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
-from meshswarm.cli.dev import control, engine, layout, processes
+from meshswarm.cli.dev import control, engine, layout
 from meshswarm.cli.dev.cluster import START_S, wait_until_up
 from meshswarm.cli.dev.dashboard import entrances
 from meshswarm.cli.dev.layout import Layout
@@ -35,6 +35,7 @@ from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.resolve import Resolve
+from meshswarm.node import process_files as processes
 from meshswarm.store.view import Table
 
 POLL_S = 0.02

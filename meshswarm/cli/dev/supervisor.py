@@ -17,13 +17,13 @@ from functools import partial
 from attrs import frozen
 
 from meshswarm.cli.dev import layout as layouts
-from meshswarm.cli.dev import processes
 from meshswarm.cli.dev.dashboard import forwarding
 from meshswarm.cli.dev.hosts import end_all
 from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count
+from meshswarm.node import process_files as processes
 
 STOP_S = 1.5
 """The time that nodes have to stop before they are killed.

@@ -9,8 +9,6 @@ import typer
 from attrs import evolve
 
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.contexts.files import choice, config_home, current, dev_contexts, named_contexts
-from meshswarm.cli.contexts.known_managers import doubt_managers
 from meshswarm.cli.doctor.cluster_checks import check_cluster
 from meshswarm.cli.doctor.finding import Finding, Level
 from meshswarm.cli.doctor.gather_cluster import gather_cluster
@@ -20,6 +18,8 @@ from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width
 from meshswarm.cli.terminal.tables import hanging
+from meshswarm.contexts.files import choice, config_home, current, dev_contexts, named_contexts
+from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.errors import MeshswarmError, NotFound
 
 SETTINGS = Path("/etc/meshswarm/node.toml")
@@ -101,8 +101,8 @@ def _context_of_node(settings_file: Path) -> Path | None:
     """Return a context of the node's cluster, if only a dev cluster would come before it."""
     import os
 
-    from meshswarm.cli.contexts.connection import context_for
-    from meshswarm.cli.contexts.files import choice, dev_context
+    from meshswarm.contexts.connection import context_for
+    from meshswarm.contexts.files import choice, dev_context
     from meshswarm.errors import MeshswarmError
     from meshswarm.settings import load_settings
 

@@ -10,14 +10,14 @@ from meshswarm.actions.hosts import joining, known, upgrade
 from meshswarm.actions.hosts.health import Health, health_of
 from meshswarm.actions.hosts.host import Ask, Host, Job
 from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
-from meshswarm.cli.contexts import named
 from meshswarm.cli.contexts.connection import ask, cluster_used
-from meshswarm.cli.contexts.files import choose, named_contexts, named_folder
-from meshswarm.cli.contexts.known_managers import doubt_managers
-from meshswarm.cli.contexts.line import context_in, context_of
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
+from meshswarm.contexts import named
+from meshswarm.contexts.files import choose, named_contexts, named_folder
+from meshswarm.contexts.known_managers import doubt_managers
+from meshswarm.contexts.line import context_in, context_of
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.settings import ManagerRow

@@ -21,12 +21,13 @@ from meshswarm.actions.hosts.uninstall import (
     pools_left,
     removal,
 )
-from meshswarm.cli.contexts.connection import ask, context_for
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.hosts.dialogue import agree, ask_password, new_job
 from meshswarm.cli.hosts.options import Docker, DryRun, WheelFolder, Yes
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of
+from meshswarm.contexts.connection import context_for
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.node.roster_file import RosterFile
 from meshswarm.settings import AgentSection, Settings, load_settings

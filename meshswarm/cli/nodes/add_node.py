@@ -8,15 +8,15 @@ from attrs import evolve
 
 from meshswarm.actions.nodes.members import add_member
 from meshswarm.cli.contexts.connection import ask, cluster_used
-from meshswarm.cli.nodes.new_cluster import (
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import options_of
+from meshswarm.contexts.new_cluster import (
     NewNode,
     checked_peer,
     host_of,
     refuse_present,
     write_node,
 )
-from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.options import options_of
 from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.member import MemberRole

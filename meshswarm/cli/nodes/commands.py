@@ -12,7 +12,6 @@ import typer
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.dev.processes import die_with_parent
 from meshswarm.cli.hosts import commands as hosts
 from meshswarm.cli.nodes import members
 from meshswarm.cli.nodes.joining import join
@@ -37,6 +36,7 @@ from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.model.node import Availability
 from meshswarm.model.task import Task
+from meshswarm.node.process_files import die_with_parent
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
 from meshswarm.store.view import Table, View

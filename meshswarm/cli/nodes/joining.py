@@ -5,7 +5,6 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.cli.nodes.new_cluster import write_node
 from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
 from meshswarm.cli.nodes.new_node_options import (
     Address,
@@ -19,6 +18,7 @@ from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.pasted_argument import payload_of
 from meshswarm.cluster.members.join_token import token_in
+from meshswarm.contexts.new_cluster import write_node
 from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError
 from meshswarm.formats.pasted_line import JOIN_TOKEN
 from meshswarm.model.joining import JoinAnswer

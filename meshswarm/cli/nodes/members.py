@@ -14,9 +14,7 @@ from meshswarm.actions.nodes.members import (
     set_role,
     tell_kept,
 )
-from meshswarm.cli.contexts.connection import ask, context_for
-from meshswarm.cli.contexts.known_managers import doubt_managers
-from meshswarm.cli.contexts.own_node import is_node_file
+from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import Nodes, ThisNode
 from meshswarm.cli.terminal.messages import say, say_notice
@@ -31,6 +29,9 @@ from meshswarm.cli.terminal.options import (
 )
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
+from meshswarm.contexts.connection import context_for
+from meshswarm.contexts.known_managers import doubt_managers
+from meshswarm.contexts.own_node import is_node_file
 from meshswarm.model.node import NodeRole
 from meshswarm.node.leave_request import ask_to_leave
 from meshswarm.settings import load_settings

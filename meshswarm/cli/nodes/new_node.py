@@ -9,12 +9,12 @@ from pathlib import Path
 import typer
 from attrs import evolve, frozen
 
-from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, user_context
 from meshswarm.cli.nodes import node_home
-from meshswarm.cli.nodes.new_cluster import NewNode, listen_address, write_cluster
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cluster.members.first_tokens import save
 from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.contexts.files import SYSTEM_CONTEXT, user_context
+from meshswarm.contexts.new_cluster import NewNode, listen_address, write_cluster
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole

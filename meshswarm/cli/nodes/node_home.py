@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from meshswarm.actions.user_folders import state_home
-from meshswarm.cli.contexts.files import config_home
+from meshswarm.contexts.files import config_home
 from meshswarm.errors import MeshswarmError, NotFound
 
 SYSTEM_FOLDER = Path("/etc/meshswarm")

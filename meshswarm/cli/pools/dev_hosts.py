@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshswarm.cli.dev import control, processes
+from meshswarm.cli.dev import control
 from meshswarm.cli.dev import layout as layouts
 from meshswarm.cli.dev.hosts import Remains
 from meshswarm.cli.dev.layout import Layout, NodeFiles
@@ -16,6 +16,7 @@ from meshswarm.cli.pools.requests import Request
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.errors import Conflict
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
+from meshswarm.node import process_files as processes
 from meshswarm.node.joining import ask_to_join, own_keys
 from meshswarm.settings import load_settings
 

@@ -10,11 +10,11 @@ import typer
 from attrs import frozen
 
 from meshswarm.actions.services.names import full_name
+from meshswarm.actions.task_selector import running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks.archives import Reader, Writer, pack, unpack
 from meshswarm.cli.tasks.node_answer import pipe_to
-from meshswarm.cli.tasks.task_selector import running_task
 from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of

@@ -10,11 +10,11 @@ from typing import Annotated, Any
 import typer
 
 from meshswarm.actions.services import names
+from meshswarm.actions.task_selector import label, running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks.command_words import UNMARKED, CommandAtEnd, late_flags
 from meshswarm.cli.tasks.node_answer import pipe_to
-from meshswarm.cli.tasks.task_selector import label, running_task
 from meshswarm.cli.terminal import local_terminal as terminal
 from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say

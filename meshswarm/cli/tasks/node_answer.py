@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
 from meshswarm.actions.node_answer import watching_node
+from meshswarm.actions.task_selector import label
 from meshswarm.calls.remote_pipe import RemotePipe
-from meshswarm.cli.tasks.task_selector import label
 from meshswarm.cli.terminal.messages import say
 from meshswarm.client import Client
 from meshswarm.errors import Conflict

@@ -12,11 +12,11 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.services.names import full_name
+from meshswarm.actions.task_selector import label, running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks.execute import TABLES, Target
 from meshswarm.cli.tasks.node_answer import pipe_to
-from meshswarm.cli.tasks.task_selector import label, running_task
 from meshswarm.cli.terminal.messages import say, say_error
 from meshswarm.cli.terminal.options import Options, Output, options_of
 from meshswarm.cli.terminal.output import show_json_line

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, TypeVar
 import typer
 
 from meshswarm.cli.contexts.connection import connect
-from meshswarm.cli.contexts.files import everything, file_named
 from meshswarm.cli.terminal.options import Options
+from meshswarm.contexts.files import everything, file_named
 from meshswarm.errors import MeshswarmError
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def complete_service_or_job(ctx: typer.Context, incomplete: str) -> list[str]:
 
 def complete_task(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the services, slots and ids of running tasks that begin with `incomplete`."""
-    from meshswarm.cli.tasks.task_selector import label
+    from meshswarm.actions.task_selector import label
     from meshswarm.model.task import TaskState
 
     view = _view(ctx, "services", "tasks", "nodes")

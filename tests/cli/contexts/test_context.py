@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from meshswarm.cli.contexts.connection import say_which
-from meshswarm.cli.contexts.files import SYSTEM_CONTEXT, choose, config_home, current
-from meshswarm.cli.contexts.line import PortableContext, context_in, context_of, line_of
-from meshswarm.cli.contexts.named import add, portable
 from meshswarm.cli.dev.layout import Layout, record
-from meshswarm.cli.dev.processes import note
 from meshswarm.cli.main import main
+from meshswarm.contexts.files import SYSTEM_CONTEXT, choose, config_home, current
+from meshswarm.contexts.line import PortableContext, context_in, context_of, line_of
+from meshswarm.contexts.named import add, portable
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.pasted_line import CONTEXT, JOIN_TOKEN, decode, encode
 from meshswarm.ids import ClusterId
 from meshswarm.mesh import keys
+from meshswarm.node.process_files import note
 from meshswarm.settings import ClusterSection, ManagerRow
 from tests.support.other_user import open_folder, unprivileged
 
@@ -30,7 +30,7 @@ Capture = pytest.CaptureFixture[str]
 def _own_config(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
-    monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", tmp_path / "etc/client.toml")
+    monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", tmp_path / "etc/client.toml")
 
 
 def new_context(cluster: str, managers: int = 3) -> PortableContext:
@@ -253,7 +253,7 @@ def test_the_order_of_preference(
     """Each further place comes before the earlier ones; `docs/clients.md` has the same order."""
     files = [written(tmp_path, name) for name in ("etc", "config/meshswarm", "dev", "one", "two")]
     system, user, dev, by_variable, by_option = files
-    monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", system)
+    monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", system)
     assert SYSTEM_CONTEXT == Path("/etc/meshswarm/client.toml")
     user.rename(user.with_suffix(".later"))
     assert used(capsys) == ("system", "the client.toml of this host")
@@ -319,7 +319,7 @@ def test_a_folder_that_is_closed_to_the_user_has_no_context_for_them(
         for variable in "XDG_CONFIG_HOME", "XDG_STATE_HOME":
             monkeypatch.setenv(variable, str(folder))
         system = written(folder, "etc")
-        monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", system)
+        monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", system)
         assert current().file == system
         system.parent.chmod(0)
         with unprivileged(), pytest.raises(NotFound, match="there is no client context"):
@@ -376,7 +376,7 @@ def test_a_manager_without_a_client_context_uses_its_own_key(
         for variable in "XDG_CONFIG_HOME", "XDG_STATE_HOME":
             monkeypatch.setenv(variable, str(folder))
         system = written(folder, "etc")
-        monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", system)
+        monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", system)
         system.with_name("n1.toml").rename(system.with_name("node.toml"))
         assert current().name == "system"
         system.unlink()

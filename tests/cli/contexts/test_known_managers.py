@@ -2,8 +2,8 @@
 
 import socket
 
-from meshswarm.cli.contexts import known_managers
-from meshswarm.cli.contexts.known_managers import present_managers
+from meshswarm.contexts import known_managers
+from meshswarm.contexts.known_managers import present_managers
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.roster import KnownManager

@@ -16,13 +16,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.runtimes.procfs import mark_of, send
-from meshswarm.cli.contexts.files import dev_context
-from meshswarm.cli.dev import engine, layout, processes
+from meshswarm.cli.dev import engine, layout
 from meshswarm.cli.dev.cluster import cost_of_losing_leader
 from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.processes import Pulse
 from meshswarm.cli.main import main
 from meshswarm.client import Client
+from meshswarm.contexts.files import dev_context
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.model.service import (
     Comparison,
@@ -34,6 +33,8 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.node import process_files as processes
+from meshswarm.node.process_files import Pulse
 from meshswarm.settings import load_client_context, load_settings
 from meshswarm.store.view import View
 from tests.support.fake_cluster import (
@@ -177,7 +178,7 @@ def test_a_number_given_away_again_is_another_process(tmp_path: Path) -> None:
 
 def test_a_node_dies_with_the_process_that_started_it() -> None:
     grandchild = (
-        "import os, sys, time; from meshswarm.cli.dev.processes import die_with_parent;"
+        "import os, sys, time; from meshswarm.node.process_files import die_with_parent;"
         "die_with_parent(int(sys.argv[1])); print(os.getpid(), flush=True); time.sleep(60)"
     )
     parent = (
@@ -193,7 +194,7 @@ def test_a_node_dies_with_the_process_that_started_it() -> None:
 
 
 def test_a_node_whose_parent_is_gone_already_does_not_start() -> None:
-    orphan = "from meshswarm.cli.dev.processes import die_with_parent; die_with_parent(1)"
+    orphan = "from meshswarm.node.process_files import die_with_parent; die_with_parent(1)"
     done = subprocess.run(
         [sys.executable, "-c", orphan], capture_output=True, text=True, check=False
     )

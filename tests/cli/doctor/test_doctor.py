@@ -55,7 +55,7 @@ def _own_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("meshswarm.agent.runtimes.docker.engine.clients.USUAL_SOCKET", engine)
     monkeypatch.setenv("MESHSWARM_NODE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
-    monkeypatch.setattr("meshswarm.cli.contexts.files.SYSTEM_CONTEXT", tmp_path / "client.toml")
+    monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", tmp_path / "client.toml")
     monkeypatch.setattr("meshswarm.cli.doctor.command.SETTINGS", tmp_path / "node.toml")
     monkeypatch.setattr(gathering, "DATA_DIR", tmp_path / "data")
 
@@ -274,7 +274,7 @@ def test_a_manager_that_has_just_left_is_not_missed(capsys: Capture) -> None:
 
 
 def test_a_chosen_context_that_is_gone_is_a_finding(capsys: Capture) -> None:
-    from meshswarm.cli.contexts.files import choose
+    from meshswarm.contexts.files import choose
 
     choose("prod")
     assert main(["doctor"]) == 1

@@ -3,9 +3,9 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.contexts.files import user_context
-from meshswarm.cli.contexts.line import context_in, line_of
 from meshswarm.cli.main import main
+from meshswarm.contexts.files import user_context
+from meshswarm.contexts.line import context_in, line_of
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.model.member import MemberRole
 from meshswarm.model.service import RuntimeKind

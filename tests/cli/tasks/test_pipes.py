@@ -11,11 +11,11 @@ from typing import cast
 import pytest
 
 from meshswarm.actions import node_answer
+from meshswarm.actions.task_selector import label, running_task
 from meshswarm.agent.runtimes.fake_pipe import FakePipe
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.main import main
 from meshswarm.cli.tasks.copy import Place, landing, parse
-from meshswarm.cli.tasks.task_selector import label, running_task
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeState

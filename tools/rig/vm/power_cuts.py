@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 from meshswarm.actions.hosts import layout
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.cli.contexts.connection import connect
-from meshswarm.cli.nodes.new_cluster import NewNode, write_cluster
+from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby_messages import CopyStatus

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.contexts.own_node import is_node_file, managers_of
+from meshswarm.contexts.own_node import is_node_file, managers_of
 from meshswarm.errors import Invalid
 from meshswarm.formats import codec
 from meshswarm.formats.pasted_line import CONTEXT, LINE_LENGTH_MAX, decode, encode

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from meshswarm.cli.contexts.files import DEV, SYSTEM, USER, built_in_contexts, named_folder
-from meshswarm.cli.contexts.line import PortableContext, context_in
-from meshswarm.cli.contexts.text import context_text
+from meshswarm.contexts.files import DEV, SYSTEM, USER, built_in_contexts, named_folder
+from meshswarm.contexts.line import PortableContext, context_in
+from meshswarm.contexts.text import context_text
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.mesh import keys
 from meshswarm.settings import ClusterSection

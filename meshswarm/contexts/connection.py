@@ -1,0 +1,68 @@
+"""Connect to the cluster of a client context."""
+
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+
+from meshswarm.actions.user_folders import hosts_folder, state_home
+from meshswarm.client import Client, connected
+from meshswarm.contexts.files import (
+    SYSTEM,
+    USER,
+    built_in_contexts,
+    current,
+    existing,
+)
+from meshswarm.contexts.known_managers import present_managers
+from meshswarm.contexts.line import context_in
+from meshswarm.errors import MeshswarmError, NotFound
+from meshswarm.mesh.peers import Peer, PeerRole
+
+
+def context_for(cluster_id: str, named: Path | None) -> Path | None:
+    """Return a context of this cluster, for commands about the node of this host; None if there is
+    none. The one that other commands use comes first, then those that `cluster init` writes."""
+    files = [file for name, file in built_in_contexts().items() if name in (USER, SYSTEM)]
+    with suppress(NotFound):
+        files.insert(0, named or current().file)
+    for file in files:
+        with suppress(MeshswarmError):  # a context that cannot be used is of no cluster
+            if context_in(file).cluster.id == cluster_id:
+                return file
+    return None
+
+
+@asynccontextmanager
+async def connect_by(file: Path, on_wait: Callable[[str], None]) -> AsyncIterator[Client]:
+    """Yield a client of the cluster of this context file. `on_wait` gets the reasons of delays."""
+    context = context_in(existing(file))
+    managers = [
+        Peer(
+            name=manager.name,
+            role=PeerRole.MANAGER,
+            public_key=manager.public_key,
+            address=manager.address,
+        )
+        for manager in context.managers
+    ]
+    pair, name = context.keys, context.client
+    with _route_to(context.cluster.id) as route:
+        managers = await present_managers(context.cluster.id, pair, name, managers, route)
+        async with connected(
+            pair,
+            name=name,
+            managers=managers,
+            on_wait=on_wait,
+            addresses_file=state_home() / "addresses",
+        ) as client:
+            yield client
+
+
+def _route_to(cluster_id: str) -> AbstractContextManager[Callable[[str], str]]:
+    """Return the way to the addresses of managers, which may be a tunnel through ssh."""
+    if not os.path.exists(hosts_folder() / cluster_id):
+        return nullcontext(str)
+    from meshswarm.actions.hosts.known import route_to
+
+    return route_to(cluster_id)
