@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.api import server, sockets
 from meshswarm.api.backend import LOCAL_ADMIN
-from meshswarm.cli.dashboard.http_forwarding import listening
+from meshswarm.api.forwarding import listening
 from meshswarm.errors import Denied
 from meshswarm.model.access import Access, AccessRole
 from tests.support.http_api import on_socket, serving

@@ -14,7 +14,7 @@ from starlette.routing import Route
 from meshswarm.actions import clients as credential_calls
 from meshswarm.api import health
 from meshswarm.api.access import caller_of
-from meshswarm.cli.dashboard.http_forwarding import Forwarder, listening
+from meshswarm.api.forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.mesh import keys

@@ -15,13 +15,13 @@ import typer
 from typer.main import get_command
 
 from meshswarm.cli.contexts.connection import connect, say_which
-from meshswarm.cli.dev.layout import Layout, forget, record
 from meshswarm.cli.main import app, main
 from meshswarm.cli.suggestions import ADVICE, OF_OTHERS
 from meshswarm.cli.terminal.complete import complete_node, complete_service, complete_task
 from meshswarm.cli.terminal.options import Format, Options
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.contexts.files import current, dev_record
+from meshswarm.dev.layout import Layout, forget, record
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.model.task import TaskState
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, with_stack, with_task

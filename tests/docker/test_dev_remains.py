@@ -6,8 +6,8 @@ import docker
 import pytest
 
 from meshswarm.agent.runtimes.docker.containers.spec import own_labels
-from meshswarm.cli.dev import layout
-from meshswarm.cli.dev.hosts import end_all
+from meshswarm.dev import layout
+from meshswarm.dev.hosts import end_all
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.settings import load_settings
 

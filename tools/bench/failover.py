@@ -17,8 +17,8 @@ import signal
 import time
 from collections.abc import Callable, Coroutine
 
-from meshswarm.cli.dev import engine
 from meshswarm.client import Client
+from meshswarm.dev import engine
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.resources import Resources

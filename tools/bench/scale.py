@@ -31,8 +31,8 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cli.dev import layout
 from meshswarm.client import Client
+from meshswarm.dev import layout
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh import keys

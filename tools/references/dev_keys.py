@@ -1,6 +1,6 @@
 """The meanings of the JSON keys of `dev kill leader`."""
 
-from meshswarm.cli.dev.cluster import Cost
+from meshswarm.dev.cluster import Cost
 from tools.references.source import fields_of
 
 COST = {

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 import typer
 
+from meshswarm.api.forwarding import Forwarder, link_at, listening
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client

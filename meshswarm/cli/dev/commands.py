@@ -8,13 +8,13 @@ import typer
 
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster.status_tables import leader_of
-from meshswarm.cli.dev import layout
-from meshswarm.cli.dev.cluster import Cost, cost_of_losing_leader
-from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
+from meshswarm.dev import layout
+from meshswarm.dev.cluster import Cost, cost_of_losing_leader
+from meshswarm.dev.layout import Layout
 from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import count, seconds
 from meshswarm.node.process_files import Pulse, noted, pulse
@@ -94,7 +94,7 @@ def supervise(
 
     Example: `meshswarm dev supervise --data-dir DIR`
     """
-    from meshswarm.cli.dev import supervisor
+    from meshswarm.dev import supervisor
 
     asyncio.run(supervisor.supervise(layout.find(data_dir)))
 

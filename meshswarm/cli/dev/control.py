@@ -5,10 +5,10 @@ import time
 from collections.abc import Callable
 
 from meshswarm.agent.runtimes.procfs import Mark, send
-from meshswarm.cli.dev import layout as layouts
-from meshswarm.cli.dev.hosts import Remains, end_all
-from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.terminal.messages import say
+from meshswarm.dev import layout as layouts
+from meshswarm.dev.hosts import Remains, end_all
+from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.errors import Conflict, Unavailable, WaitTimedOut
 from meshswarm.node import process_files as processes
 from meshswarm.node.process_files import Pulse

@@ -19,13 +19,13 @@ from attrs import evolve
 from meshswarm.actions.waiting.slots import Goal, progress
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.cluster import status_tables as cluster_status
-from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import Drawn, Listing, is_terminal, plain_table
 from meshswarm.client import Client
 from meshswarm.contexts.files import DEV, choice
+from meshswarm.dev.layout import Layout
 from meshswarm.errors import Unavailable
 from meshswarm.model.network import Protocol
 from meshswarm.model.node import NodeState

@@ -16,10 +16,7 @@ from meshswarm.actions.events import Accepted, Event, Level, Notice
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
-from meshswarm.cli.dev import control, engine, layout
-from meshswarm.cli.dev.cluster import START_S, wait_until_up
-from meshswarm.cli.dev.dashboard import entrances
-from meshswarm.cli.dev.layout import Layout
+from meshswarm.cli.dev import control
 from meshswarm.cli.dev.live import (
     Screen,
     addresses_of,
@@ -28,11 +25,15 @@ from meshswarm.cli.dev.live import (
     replicated_service,
     try_next,
 )
-from meshswarm.cli.dev.supervisor import cancel_on_signal, supervising
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
+from meshswarm.dev import engine, layout
+from meshswarm.dev.cluster import START_S, wait_until_up
+from meshswarm.dev.dashboard import entrances
+from meshswarm.dev.layout import Layout
+from meshswarm.dev.supervisor import cancel_on_signal, supervising
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.resolve import Resolve
 from meshswarm.node import process_files as processes

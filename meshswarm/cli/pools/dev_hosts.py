@@ -7,13 +7,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from meshswarm.cli.dev import control
-from meshswarm.cli.dev import layout as layouts
-from meshswarm.cli.dev.hosts import Remains
-from meshswarm.cli.dev.layout import Layout, NodeFiles
 from meshswarm.cli.nodes.joining import PATIENCE_S, write_member
 from meshswarm.cli.nodes.new_node import Place
 from meshswarm.cli.pools.requests import Request
 from meshswarm.cluster.members.join_token import token_in
+from meshswarm.dev import layout as layouts
+from meshswarm.dev.hosts import Remains
+from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.errors import Conflict
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from meshswarm.node import process_files as processes

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from meshswarm.cli.contexts.connection import say_which
-from meshswarm.cli.dev.layout import Layout, record
 from meshswarm.cli.main import main
 from meshswarm.contexts.files import SYSTEM_CONTEXT, choose, config_home, current
 from meshswarm.contexts.line import PortableContext, context_in, context_of, line_of
 from meshswarm.contexts.named import add, portable
+from meshswarm.dev.layout import Layout, record
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.pasted_line import CONTEXT, JOIN_TOKEN, decode, encode
 from meshswarm.ids import ClusterId

@@ -7,11 +7,11 @@ from attrs import evolve
 from rich.console import Console
 
 from meshswarm.actions.stacks.project import load_stack
-from meshswarm.cli.dashboard.http_forwarding import link_at
+from meshswarm.api.forwarding import link_at
 from meshswarm.cli.dev import live
-from meshswarm.cli.dev.layout import Layout
 from meshswarm.cli.dev.live import Screen, example_of, try_next
 from meshswarm.contexts.files import choose
+from meshswarm.dev.layout import Layout
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState

@@ -16,11 +16,10 @@ from functools import partial
 
 from attrs import frozen
 
-from meshswarm.cli.dev import layout as layouts
-from meshswarm.cli.dev.dashboard import forwarding
-from meshswarm.cli.dev.hosts import end_all
-from meshswarm.cli.dev.layout import Layout, NodeFiles
-from meshswarm.cli.terminal.messages import say
+from meshswarm.dev import layout as layouts
+from meshswarm.dev.dashboard import forwarding
+from meshswarm.dev.hosts import end_all
+from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count
 from meshswarm.node import process_files as processes
@@ -166,7 +165,7 @@ async def supervise(layout: Layout) -> None:
     A detached supervisor does only this.
     """
     stop = asyncio.Event()
-    async with supervising(layout, say):
+    async with supervising(layout, partial(print, file=sys.stderr, flush=True)):
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         await stop.wait()

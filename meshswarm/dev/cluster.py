@@ -9,10 +9,10 @@ from attrs import field, frozen
 
 from meshswarm.answers import ManagerStatus
 from meshswarm.cli.cluster.status_tables import leader_of
-from meshswarm.cli.dev.layout import Layout
-from meshswarm.cli.dev.recovery import Recovery, recovery_of
 from meshswarm.client import Client
 from meshswarm.control.volumes.host_volumes import held_by
+from meshswarm.dev.layout import Layout
+from meshswarm.dev.recovery import Recovery, recovery_of
 from meshswarm.errors import MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId, Term
 from meshswarm.model.node import NodeState

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 
 from meshswarm.actions.clients import new_link
 from meshswarm.api import sockets
-from meshswarm.cli.contexts.connection import connect
-from meshswarm.cli.dashboard.http_forwarding import Forwarder, link_at, listening
-from meshswarm.cli.dev.layout import Layout
+from meshswarm.api.forwarding import Forwarder, link_at, listening
 from meshswarm.client import Client
+from meshswarm.contexts.connection import connect_by
+from meshswarm.dev.layout import Layout
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.credential import CredentialKind
 from meshswarm.settings import HOST_SOCKET
@@ -38,7 +38,7 @@ async def forwarding(layout: Layout, tell: Callable[[str], None]) -> AsyncIterat
 async def _forward(layout: Layout, listener: socket.socket, tell: Callable[[str], None]) -> None:
     await sockets.readable(listener)  # connect only if somebody wants the dashboard
     try:
-        async with connect(layout.client) as client:
+        async with connect_by(layout.client) as client:
             await Forwarder(client, tell).serve(listener)
     except MeshswarmError as error:
         tell(f"the dashboard is not available: {error.message}")

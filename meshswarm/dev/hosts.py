@@ -1,13 +1,15 @@
 """End what a node has started on its host: processes, containers and networks."""
 
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process import runtime
-from meshswarm.cli.dev.layout import NodeFiles
-from meshswarm.cli.terminal.messages import say
+from meshswarm.dev.layout import NodeFiles
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.plain_text import plain_text
 from meshswarm.model.service import RuntimeKind
 from meshswarm.settings import load_settings
 
@@ -44,7 +46,7 @@ class Remains:
         try:
             return ended + self._end_containers(self._engine, remove=remove)
         except MeshswarmError as error:
-            say(f"warning: containers of {self._settings.node.name} may be left: {error.message}")
+            self._warn_of("containers", error)
             return ended
         finally:
             self._engine.close()
@@ -63,7 +65,7 @@ class Remains:
             for network in self._engine.networks(ours["label"]):
                 self._engine.drop_network(network["Id"])
         except MeshswarmError as error:
-            say(f"warning: networks of {self._settings.node.name} may be left: {error.message}")
+            self._warn_of("networks", error)
         finally:
             self._engine.close()
 
@@ -77,6 +79,10 @@ class Remains:
             if remove:
                 list(pool.map(lambda each: engine.remove(each["Id"]), found))
         return len(running)
+
+    def _warn_of(self, left: str, error: RuntimeFailure) -> None:
+        name, why = self._settings.node.name, plain_text(error.message)
+        print(f"warning: {left} of {name} may be left: {why}", file=sys.stderr)
 
 
 def _engine(host: str) -> "Engine":

@@ -1,0 +1,1 @@
+"""Run a cluster of several nodes on this host, for `meshswarm dev`."""
