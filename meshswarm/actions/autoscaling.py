@@ -47,7 +47,8 @@ async def change_autoscale(
     if spec.stack is not None and spec != service.spec:
         tell(
             info(
-                f"the next deploy of {spec.stack} sets what its file says in `x-meshswarm.autoscale`"
+                f"the next deploy of {spec.stack} sets what its file says "
+                "in `x-meshswarm.autoscale`"
             )
         )
 

@@ -34,7 +34,9 @@ def context_for(cluster_id: str, named: Path | None) -> Path | None:
 
 
 @asynccontextmanager
-async def connect_by(file: Path, on_wait: Callable[[str], None]) -> AsyncIterator[Client]:
+async def connect_by(
+    file: Path, on_wait: Callable[[str], None] = lambda why: None
+) -> AsyncIterator[Client]:
     """Yield a client of the cluster of this context file. `on_wait` gets the reasons of delays."""
     context = context_in(existing(file))
     managers = [

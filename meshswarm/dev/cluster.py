@@ -7,8 +7,7 @@ from contextlib import aclosing, suppress
 
 from attrs import field, frozen
 
-from meshswarm.answers import ManagerStatus
-from meshswarm.cli.cluster.status_tables import leader_of
+from meshswarm.answers import ManagerStatus, leader_of
 from meshswarm.client import Client
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.dev.layout import Layout

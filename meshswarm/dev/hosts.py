@@ -82,7 +82,7 @@ class Remains:
 
     def _warn_of(self, left: str, error: RuntimeFailure) -> None:
         name, why = self._settings.node.name, plain_text(error.message)
-        print(f"warning: {left} of {name} may be left: {why}", file=sys.stderr)
+        sys.stderr.write(f"warning: {left} of {name} may be left: {why}\n")
 
 
 def _engine(host: str) -> "Engine":

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from meshswarm.cli.doctor.finding import Finding, Level
+from meshswarm.actions.doctor.finding import Finding, Level
 
 
 def troubles(findings: Iterable[Finding]) -> list[tuple[str, str, str, str]]:

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.actions.doctor import engine_checks
+from meshswarm.actions.doctor.gather_engine import engine_facts
+from meshswarm.actions.doctor.host_facts import EngineFacts, EngineProblem, HostTools
 from meshswarm.agent.runtimes.docker.engine import address
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.cli.doctor import engine_checks
-from meshswarm.cli.doctor.gather_engine import engine_facts
-from meshswarm.cli.doctor.host_facts import EngineFacts, EngineProblem, HostTools
 from tests.support.fake_engine import FakeEngine
 
 

@@ -14,11 +14,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from meshswarm.cli.cluster.status_tables import votes_of
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.reports.managers import votes_of
 from meshswarm.store.commands import PutConfig
 from meshswarm.store.topics.members import SetMemberRole
 from tests.support.joined_nodes import JoinedNodes, joined_nodes

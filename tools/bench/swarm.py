@@ -27,7 +27,7 @@ import docker
 import requests
 from docker import types
 
-from meshswarm.cli.cluster.status_tables import leader_of
+from meshswarm.answers import leader_of
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.client import Client
 from meshswarm.ids import NodeId, TaskId

@@ -6,6 +6,7 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.actions.checks.overlay_status import Transport
+from meshswarm.actions.doctor.finding import Level
 from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.spec_changes import Change
 from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
@@ -17,7 +18,6 @@ from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.contexts import commands as context
 from meshswarm.cli.doctor import command as doctor
-from meshswarm.cli.doctor.finding import Level
 from meshswarm.cli.images.rows import image_row
 from meshswarm.cli.jobs import rows as job_rows
 from meshswarm.cli.logs import stream as log_stream

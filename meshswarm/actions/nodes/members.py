@@ -7,7 +7,6 @@ from functools import partial
 from meshswarm.actions.events import Effects, Tell, info, warning
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.calls.status_request import ask_each
-from meshswarm.cli.cluster.status_tables import votes_of
 from meshswarm.client import Client
 from meshswarm.cluster.members.join_token import JoinToken
 from meshswarm.contexts.known_managers import manager_peers
@@ -18,6 +17,7 @@ from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.reports.managers import votes_of
 from meshswarm.store.commands import Command
 from meshswarm.store.handlers.members import is_one_of_the_lost
 from meshswarm.store.topics.members import (
@@ -128,7 +128,8 @@ async def _await_role(
                 await _until_voting(client, list(nodes.values()))
     except TimeoutError:
         raise WaitTimedOut(
-            f"{', '.join(late or nodes)}: the change is not complete after {wait_s:g} s, and goes on",
+            f"{', '.join(late or nodes)}: the change is not complete after {wait_s:g} s, and "
+            "goes on",
             # A new manager that the others do not reach never votes.
             hint="meshswarm cluster status" if role is NodeRole.MANAGER else "meshswarm node ls",
         ) from None

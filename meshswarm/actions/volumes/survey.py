@@ -119,7 +119,8 @@ async def remove(
     if row is not None and row.names != (item.id,):
         tell(
             info(
-                f"{item.id} leaves its standby too; snapshots have it until its whole set is removed"
+                f"{item.id} leaves its standby too; snapshots have it "
+                "until its whole set is removed"
             )
         )
     elif row is not None and (lost := copies_in_words(view, row)):

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 import typer
 
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile, secret_of
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
@@ -18,6 +17,7 @@ from meshswarm.cli.terminal.whole_file import check_target, written
 from meshswarm.errors import Corrupt, Denied, Invalid, NotFound
 from meshswarm.formats import codec
 from meshswarm.formats.codec import Undecodable
+from meshswarm.formats.wording import size
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
 from meshswarm.store.view import View

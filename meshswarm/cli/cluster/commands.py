@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.answers import Answer, Elected, LogLine
+from meshswarm.answers import Answer, Elected, LogLine, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.calls.status_request import STATUS_S
 from meshswarm.cli.backup.commands import backup
@@ -36,6 +36,7 @@ from meshswarm.errors import KeyRefused, MeshswarmError
 from meshswarm.ids import Index
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.git import troubles
+from meshswarm.reports.managers import differences, fenced_sentences, without_leader
 from meshswarm.store.lookups import git
 from meshswarm.store.view import Table
 
@@ -68,19 +69,19 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     answers, of_git = ask(options, _statuses)
     if answers and all(isinstance(answer.error, KeyRefused) for answer in answers):
         raise denied([f"{answer.name} ({answer.address})" for answer in answers])
-    leader = cluster_status.leader_of(answers)
+    leader = leader_of(answers)
     show(options, cluster_status.cluster_status(answers))
     if leader is not None and leader.brake:
         say(f"warning: {leader.brake}")
-    for text in (*cluster_status.fenced_sentences(answers), *of_git):
+    for text in (*fenced_sentences(answers), *of_git):
         say(f"warning: {text}")
-    for here, there, index in cluster_status.differences(answers):
+    for here, there, index in differences(answers):
         say(f"warning: {here} found that the state of {there} differs, up to entry {index}")
     if options.format is Format.WIDE:
         print()
         show(options, cluster_status.measures(answers))
     if leader is None:
-        what, hint = cluster_status.without_leader(answers)
+        what, hint = without_leader(answers)
         say(f"{what}\n hint: {hint}")
         raise typer.Exit(7)
     if options.format is Format.WIDE:
@@ -91,7 +92,7 @@ def status(ctx: typer.Context, output: Output = None) -> None:
 async def _statuses(client: Client) -> tuple[list[Answer], list[str]]:
     """Return the answers of the managers, and the troubles of git sources if there are any."""
     answers = await client.statuses()
-    leader = cluster_status.leader_of(answers)
+    leader = leader_of(answers)
     if leader is None or not leader.git_programs:
         return answers, []
     try:

@@ -5,11 +5,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import show_document
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, size
 from meshswarm.reports.plain import plain
 
 if TYPE_CHECKING:

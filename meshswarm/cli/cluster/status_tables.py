@@ -29,84 +29,18 @@ The JSON has these keys, which are never renamed or removed:
     peers   the peers of the leader
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import attrs
 
 from meshswarm.answers import LEADER as LEADER
 from meshswarm.answers import LOCKED, Answer, ManagerStatus
 from meshswarm.answers import leader_of as leader_of
-from meshswarm.cli.cluster.voting_notes import Votes
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.errors import NO_QUORUM
-from meshswarm.formats.wording import listed
 from meshswarm.formats.wording import size as size
 from meshswarm.ids import NodeId
+from meshswarm.reports.managers import Votes, differences, votes_of
 from meshswarm.reports.plain import plain
-
-
-def votes_of(answers: Iterable[Answer]) -> Votes:
-    """Return which managers vote. This is known only if the leader answered."""
-    said = [answer.status for answer in answers if answer.status is not None]
-    return Votes.counted_by(leader_of(answers), said)
-
-
-def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
-    """Return why no leader answered, or who leads according to the others, and what helps."""
-    said = [answer.status for answer in answers if answer.status is not None]
-    heard = [status for status in said if status.leader is not None]
-    locked = [status.name for status in said if status.raft_state == LOCKED]
-    if locked and not heard:
-        wait = "waits for its" if len(locked) == 1 else "wait for the"
-        what = f"no manager leads: {listed(locked)} {wait} unlock key"
-        return what, "meshswarm cluster unlock"
-    if said and not any(status.last_index for status in said):
-        missing = [answer.name for answer in answers if answer.status is None]
-        left = f", and {', '.join(missing)} did not answer" if missing else ""
-        return (
-            f"this cluster has never started: the first start needs all managers{left}",
-            "meshswarm help operations",
-        )
-    if not heard and len(said) == len(answers) and (found := _lost_majority(said)):
-        return found
-    if not heard:
-        return (
-            "no manager leads: changes are refused until a majority of the managers can reach "
-            "each other",
-            NO_QUORUM,
-        )
-    newest = max(heard, key=lambda status: status.term)
-    return (
-        f"{newest.name} says that {newest.leader} leads, but {newest.leader} does not answer",
-        f"meshswarm doctor, on {newest.leader}",
-    )
-
-
-def fenced_sentences(answers: Sequence[Answer]) -> list[str]:
-    """Return what each manager's node has stopped for lack of a majority, and what helps."""
-    missing = listed([one.name for one in answers if one.status is None], " or ")
-    way = f"`systemctl start meshswarm` on {missing}" if missing else "a link between the managers"
-    return [
-        f"{one.name} has stopped {listed(one.status.fenced, most=5)}, since another node might "
-        f"have taken over; {way} brings it back"
-        for one in answers
-        if one.status is not None and one.status.fenced and one.status.leader is None
-    ]
-
-
-def _lost_majority(said: Sequence[ManagerStatus]) -> tuple[str, str] | None:
-    """Return what happened and what helps if too many managers lost data to form a majority."""
-    lost = [status.name for status in said if not status.last_index or status.recovering]
-    whole = [status.name for status in said if status.name not in lost]
-    if not lost or not whole or len(whole) > len(said) // 2:
-        return None
-    have = "has" if len(lost) == 1 else "have"
-    alone = "alone is" if len(whole) == 1 else "are"
-    return (
-        f"no manager leads: {listed(lost)} {have} lost data, and {listed(whole)} {alone} no "
-        "majority",
-        f"to go on with {' or '.join(whole)}: `meshswarm cluster recover`, on that host",
-    )
 
 
 def cluster_status(answers: Sequence[Answer]) -> Listing:
@@ -185,13 +119,6 @@ def measures(answers: Sequence[Answer]) -> Listing:
         ),
         rows=[{"name": s.name, **attrs.asdict(s.metrics, recurse=False)} for s in statuses],
     )
-
-
-def differences(answers: Sequence[Answer]) -> list[tuple[str, str, int]]:
-    """Return (observer, manager, log entry) for each manager whose state differs from the
-    observer's."""
-    statuses = [answer.status for answer in answers if answer.status is not None]
-    return [(s.name, other, at) for s in statuses for other, at in sorted(s.differing.items())]
 
 
 def _diverged(answers: Sequence[Answer]) -> dict[str, int]:

@@ -6,8 +6,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.answers import Answer
-from meshswarm.cli.cluster.status_tables import leader_of
+from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from meshswarm.actions.waiting.slots import Goal, progress
 from meshswarm.actions.waiting.wait import TABLES
-from meshswarm.cli.cluster import status_tables as cluster_status
+from meshswarm.answers import leader_of
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
@@ -149,7 +149,7 @@ class Screen:
 
     async def _follow_leader(self, client: Client) -> None:
         while True:
-            leader = cluster_status.leader_of(await client.statuses())
+            leader = leader_of(await client.statuses())
             name = None if leader is None else leader.name
             if name != self.leader:
                 self.leader = name

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.output import Column, Listing, Row
+from meshswarm.formats.wording import size
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.disks import Needs, held_on

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from attrs import evolve, frozen
 
 from meshswarm.actions.volumes.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks.prune_plan import FAILED, KEPT, REMOVED, UNUSED, Finding, listing, unused
 from meshswarm.cli.terminal.messages import say, say_notice
@@ -14,7 +13,7 @@ from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import cells, plain_table, show
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
-from meshswarm.formats.wording import count, listed
+from meshswarm.formats.wording import count, listed, size
 from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.node import Node
 from meshswarm.store.lookups.disks import TABLES, Needs

@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
+from meshswarm.actions.doctor.cluster_checks import check_cluster
+from meshswarm.actions.doctor.finding import Finding, Level
+from meshswarm.actions.doctor.gather_cluster import gather_cluster
+from meshswarm.actions.doctor.host_checks import check_host, of_error
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.doctor.cluster_checks import check_cluster
-from meshswarm.cli.doctor.finding import Finding, Level
-from meshswarm.cli.doctor.gather_cluster import gather_cluster
 from meshswarm.cli.doctor.gather_host import gather_host
-from meshswarm.cli.doctor.host_checks import check_host, of_error
 from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width

@@ -15,11 +15,9 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent.host_facts import addresses_towards
-from meshswarm.agent.runtimes.process.cgroup import MOUNT, is_version_2
-from meshswarm.cli.doctor.address_checks import is_loopback
-from meshswarm.cli.doctor.gather_engine import engine_facts
-from meshswarm.cli.doctor.host_facts import (
+from meshswarm.actions.doctor.address_checks import is_loopback
+from meshswarm.actions.doctor.gather_engine import engine_facts
+from meshswarm.actions.doctor.host_facts import (
     CgroupFacts,
     DiskFacts,
     HostFacts,
@@ -30,7 +28,9 @@ from meshswarm.cli.doctor.host_facts import (
     PeerFacts,
     PortUser,
 )
-from meshswarm.cli.doctor.questions import Question
+from meshswarm.actions.doctor.questions import Question
+from meshswarm.agent.host_facts import addresses_towards
+from meshswarm.agent.runtimes.process.cgroup import MOUNT, is_version_2
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh import keys
 from meshswarm.mesh.name_resolution import Found, look_up

@@ -9,8 +9,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.answers import Answer
-from meshswarm.cli.cluster import status_tables as cluster_status
+from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.hosts import commands as hosts
 from meshswarm.cli.nodes import members
@@ -37,6 +36,7 @@ from meshswarm.client import Client
 from meshswarm.model.node import Availability
 from meshswarm.model.task import Task
 from meshswarm.node.process_files import die_with_parent
+from meshswarm.reports.managers import votes_of
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
 from meshswarm.store.view import Table, View
@@ -90,8 +90,8 @@ def ls(
 
     async def make(client: Client, view: View) -> Listing:
         answers = await client.statuses()
-        leader = cluster_status.leader_of(answers)
-        return rows.nodes(view, leader.id if leader else None, cluster_status.votes_of(answers))
+        leader = leader_of(answers)
+        return rows.nodes(view, leader.id if leader else None, votes_of(answers))
 
     tables = (Table.NODES, Table.NETWORKS, Table.TASKS)
     show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
@@ -164,9 +164,9 @@ def inspect(
     """
     options = options_of(ctx, output, stale=stale)
     view, answers = ask(options, nodes_and_managers)
-    leader = cluster_status.leader_of(answers)
+    leader = leader_of(answers)
     found = view.find_node(node)
-    leader_id, votes = leader.id if leader else None, cluster_status.votes_of(answers)
+    leader_id, votes = leader.id if leader else None, votes_of(answers)
     row = dict(rows.node_row(view, found, leader_id, votes))
     live = [task for task in view.tasks_on(found.id) if task.is_live]
     document = {

@@ -9,7 +9,6 @@ import typer
 from meshswarm.actions.checks.network_warnings import service_warnings
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.waiting.crash_output import last_lines
-from meshswarm.cli.cluster.status_tables import fenced_sentences
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import folder_of, services_in, stack_of
 from meshswarm.cli.terminal.complete import complete_service_or_job
@@ -29,6 +28,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.network.traffic_report import endpoint_reports, traffic_sentences
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports import git
+from meshswarm.reports.managers import fenced_sentences
 from meshswarm.reports.plain import plain
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View

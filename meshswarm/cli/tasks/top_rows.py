@@ -9,9 +9,9 @@ from collections.abc import Collection, Mapping
 from attrs import frozen
 
 from meshswarm.answers import NodeStats
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.cli.terminal.rows import node_name, running_text, service_row
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task

@@ -9,7 +9,6 @@ name, role, state, availability, runtimes and leader. The keys of `cluster statu
 from collections.abc import Sequence
 
 from meshswarm.actions.checks.overlay_status import Overlay
-from meshswarm.cli.cluster.voting_notes import Votes
 from meshswarm.cli.tasks.task_row import task_row as task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
@@ -22,6 +21,7 @@ from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.task import Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports, virtual_addresses
+from meshswarm.reports.managers import Votes
 from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant as instant
 from meshswarm.reports.wording import is_restarting as is_restarting

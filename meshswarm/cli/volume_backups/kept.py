@@ -4,12 +4,12 @@ import asyncio
 import re
 from collections.abc import AsyncGenerator, Sequence
 
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.formats import codec
+from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.node import Node, NodeState

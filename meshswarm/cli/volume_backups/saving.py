@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 from meshswarm.actions.volumes.transfers import tasks_stopped
-from meshswarm.cli.cluster.status_tables import size
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.cli.terminal.whole_file import written
@@ -17,6 +16,7 @@ from meshswarm.cli.volume_backups.kept import keepers, streamed
 from meshswarm.client import Client
 from meshswarm.features.volume_backups.file import Unpacker
 from meshswarm.formats import codec
+from meshswarm.formats.wording import size
 from meshswarm.model.volume_backup import MAKE, READ, BackupSpec
 from meshswarm.store.lookups.volume_backups import source_of
 from meshswarm.store.lookups.volume_transfers import name_of

@@ -4,8 +4,8 @@ from itertools import combinations
 
 import pytest
 
+from meshswarm.actions.doctor.overlay_checks import check_overlay
 from meshswarm.actions.hosts.overlay_trial import Verdict, judge
-from meshswarm.cli.doctor.overlay_checks import check_overlay
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.network.trial import Tried
 from tests.support.wired import KEYED, PLAIN, ROOTLESS, wired

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.doctor.host_checks import check_host
-from meshswarm.cli.doctor.host_facts import (
+from meshswarm.actions.doctor.host_checks import check_host
+from meshswarm.actions.doctor.host_facts import (
     CgroupFacts,
     DiskFacts,
     EngineFacts,

@@ -4,9 +4,9 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
+from meshswarm.actions.doctor.cluster_checks import check_clocks, check_cluster
+from meshswarm.actions.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.answers import LOCKED, Answer, ManagerMetrics, PeerProgress
-from meshswarm.cli.doctor.cluster_checks import check_clocks, check_cluster
-from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.errors import KeyRefused, Unavailable
 from meshswarm.ids import Index, NodeId
 from meshswarm.model.node import Node, NodeDescription, NodeState

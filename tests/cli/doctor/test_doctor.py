@@ -12,13 +12,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.answers import NodeStats
-from meshswarm.cli.doctor import gather_host as gathering
-from meshswarm.cli.doctor.disk_probe import file_system_of
-from meshswarm.cli.doctor.engine_checks import check_engine
-from meshswarm.cli.doctor.gather_engine import engine_facts
-from meshswarm.cli.doctor.gather_host import disk_facts, gather_host, port_user, running_pid
-from meshswarm.cli.doctor.host_facts import (
+from meshswarm.actions.doctor.engine_checks import check_engine
+from meshswarm.actions.doctor.gather_engine import engine_facts
+from meshswarm.actions.doctor.host_facts import (
     EngineFacts,
     EngineProblem,
     HostFacts,
@@ -26,6 +22,10 @@ from meshswarm.cli.doctor.host_facts import (
     PeerFacts,
     PortUser,
 )
+from meshswarm.answers import NodeStats
+from meshswarm.cli.doctor import gather_host as gathering
+from meshswarm.cli.doctor.disk_probe import file_system_of
+from meshswarm.cli.doctor.gather_host import disk_facts, gather_host, port_user, running_pid
 from meshswarm.cli.main import main
 from meshswarm.errors import Denied, NotFound
 from meshswarm.ids import ClusterId, NodeId
@@ -51,7 +51,9 @@ def _own_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """No engine, settings or context of the machine that runs the tests is looked at."""
     engine = f"unix://{tmp_path}/engine.sock"
     monkeypatch.setenv("DOCKER_HOST", engine)
-    monkeypatch.setattr("meshswarm.cli.doctor.gather_engine.USUAL", engine)  # without a variable
+    monkeypatch.setattr(
+        "meshswarm.actions.doctor.gather_engine.USUAL", engine
+    )  # without a variable
     monkeypatch.setattr("meshswarm.agent.runtimes.docker.engine.clients.USUAL_SOCKET", engine)
     monkeypatch.setenv("MESHSWARM_NODE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
@@ -220,7 +222,7 @@ def test_nothing_waits_for_a_silent_name_server_or_a_frozen_engine(tmp_path: Pat
 
 
 def test_a_bug_in_a_question_is_not_taken_for_silence() -> None:
-    from meshswarm.cli.doctor.questions import Question
+    from meshswarm.actions.doctor.questions import Question
 
     def broken() -> int:
         raise ZeroDivisionError
@@ -316,8 +318,8 @@ def test_the_program_ends_although_a_question_hangs(tmp_path: Path) -> None:
     with FakeEngine(tmp_path / "engine.sock") as engine:
         engine.hang_all()
         program = (
-            "import os; from meshswarm.cli.doctor.questions import Question;"
-            "from meshswarm.cli.doctor.gather_engine import engine_facts;"
+            "import os; from meshswarm.actions.doctor.questions import Question;"
+            "from meshswarm.actions.doctor.gather_engine import engine_facts;"
             "print(Question(lambda: engine_facts('', os.environ), 0.2).answer())"
         )
         done = subprocess.run(

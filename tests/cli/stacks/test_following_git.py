@@ -5,10 +5,10 @@ import json
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.doctor.cluster_checks import check_git
+from meshswarm.actions.doctor.cluster_facts import ClusterFacts
 from meshswarm.actions.stacks.prepare import Choices, prepare
 from meshswarm.answers import LEADER, Answer, ManagerStatus
-from meshswarm.cli.doctor.cluster_checks import check_git
-from meshswarm.cli.doctor.cluster_facts import ClusterFacts
 from meshswarm.cli.main import main
 from meshswarm.cluster.status import git_programs
 from meshswarm.compose.load import Loaded

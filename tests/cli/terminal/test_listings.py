@@ -7,11 +7,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.answers import Answer, LogLine, ManagerMetrics, TaskLines
-from meshswarm.cli.cluster.status_tables import without_leader
 from meshswarm.cli.main import main
 from meshswarm.errors import KeyRefused, Unavailable
 from meshswarm.ids import Index, NodeId, TaskId, Term
 from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.reports.managers import without_leader
 from tests.support.fake_cluster import (
     SINCE_MS,
     FakeClient,

@@ -3,6 +3,7 @@
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.doctor.data_checks import check_backups, check_outages
 from meshswarm.agent.runtimes.interface import DataGone
 from meshswarm.api.dashboard.models.overview import Filter, overview
 from meshswarm.api.dashboard.models.service_page import service_page
@@ -10,7 +11,6 @@ from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.metrics.facts import Facts
 from meshswarm.api.metrics.table import SECTIONS
 from meshswarm.cli.alerts.rows import status
-from meshswarm.cli.doctor.data_checks import check_backups, check_outages
 from meshswarm.cli.services.why import in_lines
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.ways_out import ways_out

@@ -3,8 +3,8 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.doctor.cluster_checks import check_room
-from meshswarm.cli.doctor.cluster_facts import ClusterFacts
+from meshswarm.actions.doctor.cluster_checks import check_room
+from meshswarm.actions.doctor.cluster_facts import ClusterFacts
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.output import cells
 from meshswarm.control.explain.why import why

@@ -5,8 +5,8 @@ import math
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.doctor.cluster_checks import check_standbys
-from meshswarm.cli.doctor.cluster_facts import ClusterFacts
+from meshswarm.actions.doctor.cluster_checks import check_standbys
+from meshswarm.actions.doctor.cluster_facts import ClusterFacts
 from meshswarm.cluster.clients.earlier_clients import earlier_alerts
 from meshswarm.control.explain import sets
 from meshswarm.control.explain.why import why

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.doctor.data_checks import check_services
+from meshswarm.actions.doctor.data_checks import check_services
 from meshswarm.control.explain.sets import findings, set_changes
 from meshswarm.control.explain.why import why
 from meshswarm.model.ailment import AilmentKind

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from meshswarm.actions.checks.network_warnings import port_warnings
 from meshswarm.actions.checks.overlay_status import ENCRYPTING, Overlay
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
 from meshswarm.formats.wording import count, listed
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node

@@ -6,9 +6,9 @@ import shutil
 import socket
 from collections.abc import Mapping
 
+from meshswarm.actions.doctor.host_facts import EngineFacts, EngineProblem
 from meshswarm.agent.runtimes.docker.engine.address import USUAL_SOCKET, default_address, is_snap
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.cli.doctor.host_facts import EngineFacts, EngineProblem
 
 UNIX = "unix://"
 USUAL = USUAL_SOCKET

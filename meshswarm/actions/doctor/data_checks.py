@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
 from meshswarm.control.explain.outages import Outage
 from meshswarm.control.explain.ways_out import ways_out
 from meshswarm.control.explain.why import is_down

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.cli.doctor.host_facts import HostFacts, NoAnswer, PeerFacts
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.host_facts import HostFacts, NoAnswer, PeerFacts
 
 SLOW_NAME_S = 1.0
 """A name that takes longer to resolve points to a silent name server."""

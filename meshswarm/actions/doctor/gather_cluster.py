@@ -6,10 +6,9 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from meshswarm import __version__
+from meshswarm.actions.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
 from meshswarm.actions.standby.copies import copy_statuses
-from meshswarm.answers import Answer
-from meshswarm.cli.cluster.status_tables import leader_of
-from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
+from meshswarm.answers import Answer, leader_of
 from meshswarm.control.explain import outages
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from meshswarm.cli.doctor.host_facts import NoAnswer
+from meshswarm.actions.doctor.host_facts import NoAnswer
 
 T = TypeVar("T")
 

@@ -5,29 +5,29 @@ from statistics import median_low
 
 from attrs import evolve
 
-from meshswarm.answers import LOCKED, Answer
+from meshswarm.actions.doctor.address_checks import means_itself
+from meshswarm.actions.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
+from meshswarm.actions.doctor.data_checks import check_backups, check_outages, check_services
+from meshswarm.actions.doctor.engine_checks import is_too_old, too_old
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
+from meshswarm.actions.doctor.host_facts import HostTools
+from meshswarm.actions.doctor.overlay_checks import check_overlay, check_published_ports
+from meshswarm.answers import LEADER, LOCKED, Answer, leader_of
 from meshswarm.calls.attempts import denied
-from meshswarm.cli.cluster import status_tables as cluster_status
-from meshswarm.cli.doctor.address_checks import means_itself
-from meshswarm.cli.doctor.cluster_facts import ClockReading, ClusterFacts, HostReading
-from meshswarm.cli.doctor.data_checks import check_backups, check_outages, check_services
-from meshswarm.cli.doctor.engine_checks import is_too_old, too_old
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.cli.doctor.host_checks import ROOM_BYTES, check_latency, clock_hint, of_error
-from meshswarm.cli.doctor.host_facts import HostTools
-from meshswarm.cli.doctor.overlay_checks import check_overlay, check_published_ports
 from meshswarm.control.explain.outages import outages
 from meshswarm.control.explain.sets import copies_in_lines, findings
 from meshswarm.control.explain.sick_nodes import cure_for, sick_sentence
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.errors import KeyRefused
-from meshswarm.formats.wording import count, first_few, listed
+from meshswarm.formats.wording import count, first_few, listed, size
 from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports import git
+from meshswarm.reports.managers import differences, fenced_sentences, votes_of, without_leader
 from meshswarm.store.handlers.restored import GONE
 from meshswarm.store.lookups.volume_sets import sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -57,7 +57,7 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
     yield from check_services(facts.view, down)
     silent = {one.name for one in facts.nodes or () if one.state not in ANSWERING}
     yield from check_quorum(facts.answers, facts.start, silent)
-    for text in cluster_status.fenced_sentences(facts.answers):
+    for text in fenced_sentences(facts.answers):
         yield error("services", text, hint=facts.start.format(name="NODE"))
     yield from check_reach(facts.answers)
     yield from check_addresses(facts)
@@ -123,7 +123,7 @@ def check_quorum(
     `start` is the command that starts a node, with `{name}` for its name. No manager hears the
     nodes in `silent`.
     """
-    leader, votes = cluster_status.leader_of(answers), cluster_status.votes_of(answers)
+    leader, votes = leader_of(answers), votes_of(answers)
     active = {peer.name for peer in leader.peers if peer.active} if leader is not None else set()
     for answer in answers:
         if answer.error is None:
@@ -137,7 +137,7 @@ def check_quorum(
         else:
             yield error("quorum", what, answer.name, start.format(name=answer.name))
     if leader is None:
-        what, hint = cluster_status.without_leader(answers)
+        what, hint = without_leader(answers)
         yield error("quorum", what, hint=hint)
         return
     if not leader.voters:  # an older manager leads
@@ -243,10 +243,10 @@ def check_versions(facts: ClusterFacts) -> Iterator[Finding]:
 
 def check_managers(answers: Sequence[Answer]) -> Iterator[Finding]:
     """Judge the measurements that each manager made of itself."""
-    for here, there, index in cluster_status.differences(answers):
+    for here, there, index in differences(answers):
         what = f"{here} found that the state of {there} differs, up to entry {index}"
         yield error("state", what, there, "meshswarm journal check /var/lib/meshswarm")
-    votes = cluster_status.votes_of(answers)
+    votes = votes_of(answers)
     for status in [answer.status for answer in answers if answer.status is not None]:
         if status.raft_state == LOCKED:
             what = f"{status.name} is locked, and takes part in no decision"
@@ -259,7 +259,7 @@ def check_managers(answers: Sequence[Answer]) -> Iterator[Finding]:
         if status.unfit_because:
             what = f"{status.name} cannot lead: {status.unfit_because}"
             yield warning("managers", what, status.name, "meshswarm cluster status -o wide")
-        if status.brake and status.raft_state == cluster_status.LEADER:
+        if status.brake and status.raft_state == LEADER:
             yield warning("nodes", status.brake, hint="meshswarm node ls")
         sync_ms, lag_ms = status.metrics.fsync_p50_ms, status.metrics.loop_lag_p99_ms
         if sync_ms is not None:
@@ -324,8 +324,8 @@ def check_room(facts: ClusterFacts) -> Iterator[Finding]:
     known = {name: room for name, room in free.items() if room is not None and name not in low}
     full = {name: room for name, room in known.items() if room < ROOM_BYTES}
     for name, room in full.items():
-        what = f"only {cluster_status.size(room)} are free on {name}"
+        what = f"only {size(room)} are free on {name}"
         yield warning("disk", what, name, "docker image prune")
     if known and not full and not low:
-        least = cluster_status.size(min(known.values()))
+        least = size(min(known.values()))
         yield ok("disk", f"every node has at least {least} free")

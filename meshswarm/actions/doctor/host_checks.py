@@ -4,11 +4,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-from meshswarm.cli.cluster.status_tables import size
-from meshswarm.cli.doctor.address_checks import check_peers
-from meshswarm.cli.doctor.engine_checks import check_cgroups, check_engine
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.cli.doctor.host_facts import (
+from meshswarm.actions.doctor.address_checks import check_peers
+from meshswarm.actions.doctor.engine_checks import check_cgroups, check_engine
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.host_facts import (
     DiskFacts,
     HostFacts,
     HostTools,
@@ -18,6 +17,7 @@ from meshswarm.cli.doctor.host_facts import (
     PortUser,
 )
 from meshswarm.errors import Denied, MeshswarmError
+from meshswarm.formats.wording import size
 
 ROOM_BYTES = 1 << 30
 """With less free space than this on the disk of the data directory, a warning is due."""

@@ -2,9 +2,8 @@
 
 from collections.abc import Iterator
 
-from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP
-from meshswarm.cli.doctor.finding import Finding, error, ok, warning
-from meshswarm.cli.doctor.host_facts import (
+from meshswarm.actions.doctor.finding import Finding, error, ok, warning
+from meshswarm.actions.doctor.host_facts import (
     CgroupFacts,
     EngineFacts,
     EngineProblem,
@@ -12,6 +11,7 @@ from meshswarm.cli.doctor.host_facts import (
     HostTools,
     NoAnswer,
 )
+from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP
 
 ROOTLESS = "unix:///run/user/"
 

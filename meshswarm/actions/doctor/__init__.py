@@ -1,0 +1,1 @@
+"""Judge the facts about a cluster and a host, for `meshswarm doctor`."""
