@@ -10,11 +10,12 @@ import resource
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from meshswarm.actions.events import Tell
 from meshswarm.errors import MeshswarmError, to_wire
 
 if TYPE_CHECKING:
@@ -22,7 +23,20 @@ if TYPE_CHECKING:
 
 Order = dict[str, Any]
 
+T = TypeVar("T")
+
 _OUT = sys.stdout
+
+
+class Caller(Protocol):
+    """The way in which a piece of work reaches the cluster, and its user."""
+
+    def ask(self, work: Callable[["Client"], Awaitable[T]]) -> T:
+        """Connect, and return the result of `work`. A child can do that only once."""
+
+    @property
+    def on_notice(self) -> Tell:
+        """Take the events of actions."""
 
 
 def serve(results: Callable[[Order], Iterable[tuple[str, object]]]) -> None:

@@ -36,6 +36,11 @@ class Notice:
 
 
 @frozen
+class Building(Notice):
+    """The build of an image has begun."""
+
+
+@frozen
 class Proposing:
     """The change is about to be sent. It may take effect even if the action is cancelled now."""
 

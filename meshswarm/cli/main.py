@@ -21,13 +21,13 @@ from typer.main import get_command
 
 from meshswarm import __version__
 from meshswarm.cli.contexts import connection
-from meshswarm.cli.generated_code import cached_methods
 from meshswarm.cli.lazy import lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
 from meshswarm.cli.terminal.options import Format, Options, Output, When, options_of
 from meshswarm.cli.terminal.plain_streams import plain_streams
 from meshswarm.contexts.files import file_named
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.generated_code import cached_methods
 
 if TYPE_CHECKING:
     from meshswarm.client import Client

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from attrs import make_class
 
-from meshswarm.cli import generated_code
-from meshswarm.cli.generated_code import CodeCache, cached_methods
+from meshswarm.formats import generated_code
+from meshswarm.formats.generated_code import CodeCache, cached_methods
 
 
 @pytest.fixture(autouse=True)

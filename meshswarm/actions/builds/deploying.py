@@ -13,7 +13,7 @@ from meshswarm.actions.builds.context import dockerfile_of
 from meshswarm.actions.builds.on_node import builder_named
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.builds.users import nodes_for, pinned_stack, platform_of
-from meshswarm.actions.events import Tell, info, note
+from meshswarm.actions.events import Building, Level, Tell, info, note
 from meshswarm.actions.images.look_alikes import unpinned_users
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.client import Client
@@ -102,7 +102,12 @@ def _check_names(build: Build) -> None:
 async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: Tell) -> str:
     """Build an image while reporting its output, and return its id."""
     names, began_s = listed(build.recipe.names), time.monotonic()
-    tell(info(f"building {names} on {builder.place}" + (f", for {platform}" if platform else "")))
+    tell(
+        Building(
+            Level.INFO,
+            f"building {names} on {builder.place}" + (f", for {platform}" if platform else ""),
+        )
+    )
     if others := [one for one in build.platforms if one != platform]:
         tell(note(f"an image of the cluster has one platform; not built for {listed(others)}"))
     try:

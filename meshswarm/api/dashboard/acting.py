@@ -18,19 +18,20 @@ MAX_WARNINGS = 3
 
 
 async def _do(request: Request) -> Response:
-    """Run the command of a button. The answer is its message with its warnings, or its refusal."""
+    """Run the action of a button. The answer is its message with its warnings, or its refusal."""
     caller_of(request)
     if (verb := VERBS.get(request.path_params["verb"])) is None:
         raise NotFound("there is no such button", hint="load the page again")
     caller, fields = caller_of(request, verb.need), await fields_of(request)
-    arguments = verb.arguments(fields) + (["--detach"] if verb.waits else [])
+    verb.arguments(fields)  # refuses fields that do not fit
+    order = {"verb": request.path_params["verb"], "fields": dict(fields)}
     said: dict[Level, list[str]] = {Level.WARNING: [], Level.NOTE: []}
 
     async def take(_: str, notice: Notice) -> None:
         if notice.level in said and len(said[notice.level]) < MAX_WARNINGS:
             said[notice.level].append(f"{notice.level.value.title()}: {notice.text}.")
 
-    await run_child(backend_of(request), caller, COMMAND, {"arguments": arguments}, take)
+    await run_child(backend_of(request), caller, COMMAND, order, take)
     message = " ".join((verb.done.format_map(fields), *said[Level.WARNING], *said[Level.NOTE]))
     return JSONResponse({"message": message}, headers=HEADERS)
 

@@ -1,4 +1,4 @@
-"""Say and draw a forecast, as `cli/for_dashboard/forecasts.py` reports it. Pure."""
+"""Say and draw a forecast, as `children/forecasts.py` reports it. Pure."""
 
 from collections.abc import Mapping, Sequence
 from itertools import count, pairwise

@@ -1,7 +1,6 @@
-"""Run the command line in a child process that acts as the caller.
+"""Run an action in a child process that acts as the caller.
 
-So a button is the very command that it names, and no Compose file or simulation can hold up or end
-the manager.
+So no Compose file or simulation can hold up or end the manager.
 """
 
 import sys
@@ -20,7 +19,7 @@ MAX_AT_ONCE = 3
 """The number of children for each kind of work, so that no forecast keeps a button waiting."""
 
 
-PROGRAM = (sys.executable, "-P", "-m", "meshswarm.cli.for_dashboard")
+PROGRAM = (sys.executable, "-P", "-m", "meshswarm.children.dashboard")
 
 COMMAND = Work("command", "command", 60)
 WHAT_IF = Work("what-if", "forecast", 180)

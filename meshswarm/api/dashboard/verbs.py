@@ -1,4 +1,4 @@
-"""List what buttons can do. A verb is one command of the command line, with the role it needs."""
+"""List what buttons can do, and the commands that do the same. `children.buttons` does it."""
 
 import re
 from collections.abc import Mapping

@@ -6,7 +6,7 @@ from contextlib import (
     AbstractAsyncContextManager,
 )
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar
 
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
@@ -18,7 +18,6 @@ from meshswarm.contexts.files import (
     dev_ended,
     existing,
 )
-from meshswarm.errors import first_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
@@ -64,17 +63,4 @@ def connect(
 def ask(options: Options, work: Callable[["Client"], Awaitable[T]]) -> T:
     """Connect to the cluster, and return the result of `work`."""
 
-    import asyncio
-
-    async def session() -> T:
-        async with options.connect(options.context) as client:
-            if options.stale:
-                from meshswarm.cli.contexts.old_state import OldState
-
-                client = cast("Client", OldState(client))
-            return await work(client)
-
-    try:
-        return asyncio.run(session())
-    except ExceptionGroup as errors:
-        raise first_of(errors) from errors
+    return options.ask(work)

@@ -1,19 +1,23 @@
 """The options that all commands share: cluster, output format and colour."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, TypeVar, cast
 
 import typer
 from attrs import evolve, frozen
 
 from meshswarm.actions.events import Tell
 from meshswarm.cli.terminal.messages import say_notice
+from meshswarm.errors import first_of
 
 if TYPE_CHECKING:
     from meshswarm.client import Client
+
+
+T = TypeVar("T")
 
 
 class Format(Enum):
@@ -46,14 +50,31 @@ class Options:
     stale: bool = False
     """Whether to show what one manager knows, which may be old."""
     on_notice: Tell = say_notice
-    """Takes the warnings and other notices of actions. The dashboard has them sent as values."""
+    """Takes the warnings and other notices of actions."""
     has_full_names: bool = False
-    """Whether services are named in full, as by the dashboard, which can connect only once."""
+    """Whether services are named in full, so that no name is looked up."""
 
     @property
     def wants_document(self) -> bool:
         """Return whether the output is for programs: JSON or YAML."""
         return self.format in (Format.JSON, Format.YAML)
+
+    def ask(self, work: Callable[["Client"], Awaitable[T]]) -> T:
+        """Connect to the cluster, and return the result of `work`."""
+        import asyncio
+
+        async def session() -> T:
+            async with self.connect(self.context) as client:
+                if self.stale:
+                    from meshswarm.cli.contexts.old_state import OldState
+
+                    client = cast("Client", OldState(client))
+                return await work(client)
+
+        try:
+            return asyncio.run(session())
+        except ExceptionGroup as errors:
+            raise first_of(errors) from errors
 
 
 Output = Annotated[

@@ -3,14 +3,16 @@
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import typer
 
 from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, WaitEnded
+from meshswarm.actions.logs.choice import services_of
 from meshswarm.actions.waiting import wait as waiting
+from meshswarm.actions.waiting.lines import Lines
 from meshswarm.actions.waiting.slots import (
     Goal,
     SlotProgress,
@@ -20,9 +22,21 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, When
 from meshswarm.cli.terminal.output import show
-from meshswarm.cli.terminal.progress_bars import Lines, drawn
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+BAR_WIDTH = 24
+
+
+SERVICES_MAX = 12
+"""The largest number of bars. Those of completed services are left out first."""
+
+
+TROUBLES_MAX = 6
+"""The number of slots that are listed below the bars, with their messages."""
 
 Report = Callable[[tuple[SlotProgress, ...]], None]
 
@@ -100,3 +114,39 @@ def _line_report() -> Report:
             say(line)
 
     return report
+
+
+def drawn(slots: Sequence[SlotProgress], passed_s: float) -> "RenderableType":
+    """Return a bar for each service, then the problems of single slots, then the total."""
+    from rich.console import Group
+    from rich.progress_bar import ProgressBar
+    from rich.table import Table
+    from rich.text import Text
+
+    services = services_of(slots)
+    shown = sorted(services, key=lambda service: service.is_done)[:SERVICES_MAX]
+    table = Table.grid(padding=(0, 2, 0, 0))
+    for service in services:
+        if service in shown:
+            style = "green" if service.is_done else "yellow"
+            bar = ProgressBar(
+                total=max(1, service.total),
+                completed=service.done if service.total else 1,
+                width=BAR_WIDTH,
+                complete_style=style,
+                finished_style=style,
+            )
+            count = f"{service.done}/{service.total}"
+            table.add_row(service.name, bar, Text(count, justify="right"), service.words())
+    parts: list[RenderableType] = [table]
+    if len(services) > len(shown):
+        parts.append(Text(f"and {len(services) - len(shown)} more services", style="dim"))
+    troubled = [slot for slot in slots if slot.why and not slot.is_done]
+    troubled.sort(key=lambda slot: not slot.failures)  # a crash explains more than a wait
+    parts += [Text(f"  {slot}", style="dim") for slot in troubled[:TROUBLES_MAX]]
+    if len(troubled) > TROUBLES_MAX:
+        parts.append(Text(f"  and {len(troubled) - TROUBLES_MAX} more", style="dim"))
+    done = sum(service.done for service in services)
+    total = sum(service.total for service in services)
+    words = f"{done} of {total} as wanted after {passed_s:.0f} s; Ctrl-C leaves it to the cluster"
+    return Group(*parts, Text(words, style="bold"))

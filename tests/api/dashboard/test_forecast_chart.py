@@ -3,7 +3,7 @@
 import json
 
 from meshswarm.api.dashboard import chart
-from meshswarm.cli.for_dashboard.forecasts import outcome
+from meshswarm.children.forecasts import outcome
 from meshswarm.forecast.forecast import Managers, Question, forecast
 from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.model.node import Availability

@@ -5,8 +5,9 @@ import io
 from attrs import evolve
 from rich.console import Console
 
+from meshswarm.actions.waiting.lines import Lines, services_of
 from meshswarm.actions.waiting.slots import SlotProgress
-from meshswarm.cli.terminal.progress_bars import Lines, drawn, services_of
+from meshswarm.cli.terminal.progress import drawn
 
 
 def slots(service: str, *states: str) -> list[SlotProgress]:

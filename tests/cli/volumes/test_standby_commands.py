@@ -6,7 +6,7 @@ import io
 import pytest
 
 from meshswarm.actions.standby import copies
-from meshswarm.cli.for_dashboard.ways_out import take_over
+from meshswarm.children.buttons import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import kept_nodes
 from meshswarm.mesh.requests import Chunk

@@ -1,4 +1,4 @@
-"""Load and deploy the stacks of a checkout in child processes, which run `cli/for_git.py`."""
+"""Load and deploy the stacks of a checkout in child processes, which run `children/git.py`."""
 
 import asyncio
 import sys
@@ -18,7 +18,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.git import Folder, GitSource, Reading, SyncOutcome
 
-PROGRAM = (sys.executable, "-P", "-m", "meshswarm.cli.for_git")
+PROGRAM = (sys.executable, "-P", "-m", "meshswarm.children.git")
 
 READ = Work("read", "reading of the commit", 300)
 DEPLOY = Work("deploy", "build and deploy", 3_600)

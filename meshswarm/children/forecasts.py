@@ -1,18 +1,20 @@
 """`simulate --kill` and `simulate --drain`, with the values that the dashboard draws."""
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.child import Caller
 from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
-from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.options import Options
+from meshswarm.answers import Answer
+from meshswarm.client import Client
 from meshswarm.forecast.forecast import Forecast, forecast
 from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.plain import plain
+from meshswarm.store.view import View
 
 MAX_ROWS = 40
 """The number of slots in a chart, the worst first. The others are counted."""
@@ -21,10 +23,14 @@ OTHERS_S = 20.0
 """After this time no forecast for another node begins."""
 
 
-def what_if(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
-    view, answers = ask(options, state_and_managers)
-    lags = ask(options, lambda client: lags_of(client, view)) if view.volume_sets else {}
+
+    async def read(client: Client) -> tuple[View, list[Answer], Mapping[Any, int]]:
+        view, answers = await state_and_managers(client)
+        return view, answers, await lags_of(client, view) if view.volume_sets else {}
+
+    view, answers, lags = options.ask(read)
     began = time.monotonic()
     for number, node in enumerate(order["nodes"]):
         if number and time.monotonic() - began > OTHERS_S:

@@ -3,13 +3,12 @@
 The imports come late, so that each kind of work loads only its own modules.
 """
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
 from meshswarm.actions.child import Order, connected, send, serve
-from meshswarm.cli.generated_code import cached_methods
 from meshswarm.formats import codec
+from meshswarm.formats.generated_code import cached_methods
 from meshswarm.model.git import Folder
 
 
@@ -28,13 +27,13 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
 
 
 async def _deploy(order: Order, root: Path, folder: Folder) -> None:
-    from meshswarm.actions.events import Event, Level, Notice
+    from meshswarm.actions.events import Building, Event, Level, Notice
     from meshswarm.actions.git.deploying import deploy_folder
 
     def tell(event: Event) -> None:
         if isinstance(event, Notice) and event.level is Level.WARNING:
             send("warning", event.text)
-        elif isinstance(event, Notice) and re.match(r"building [^|]", event.text):
+        elif isinstance(event, Building):
             send("step", event.text)
 
     async with connected(order) as client:

@@ -1,23 +1,11 @@
-"""Show the progress of services: a bar for each on a terminal, or lines in a pipe. Pure."""
+"""Sum up the progress of services, and turn its changes into lines. Pure."""
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 from meshswarm.actions.waiting.slots import SlotProgress
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-BAR_WIDTH = 24
-
-SERVICES_MAX = 12
-"""The largest number of bars. Those of completed services are left out first."""
-
-TROUBLES_MAX = 6
-"""The number of slots that are listed below the bars, with their messages."""
 
 STATES_MAX = 3
 """The number of different states that are shown beside a bar."""
@@ -70,42 +58,6 @@ def services_of(slots: Sequence[SlotProgress]) -> list[ServiceProgress]:
             )
         )
     return found
-
-
-def drawn(slots: Sequence[SlotProgress], passed_s: float) -> "RenderableType":
-    """Return a bar for each service, then the problems of single slots, then the total."""
-    from rich.console import Group
-    from rich.progress_bar import ProgressBar
-    from rich.table import Table
-    from rich.text import Text
-
-    services = services_of(slots)
-    shown = sorted(services, key=lambda service: service.is_done)[:SERVICES_MAX]
-    table = Table.grid(padding=(0, 2, 0, 0))
-    for service in services:
-        if service in shown:
-            style = "green" if service.is_done else "yellow"
-            bar = ProgressBar(
-                total=max(1, service.total),
-                completed=service.done if service.total else 1,
-                width=BAR_WIDTH,
-                complete_style=style,
-                finished_style=style,
-            )
-            count = f"{service.done}/{service.total}"
-            table.add_row(service.name, bar, Text(count, justify="right"), service.words())
-    parts: list[RenderableType] = [table]
-    if len(services) > len(shown):
-        parts.append(Text(f"and {len(services) - len(shown)} more services", style="dim"))
-    troubled = [slot for slot in slots if slot.why and not slot.is_done]
-    troubled.sort(key=lambda slot: not slot.failures)  # a crash explains more than a wait
-    parts += [Text(f"  {slot}", style="dim") for slot in troubled[:TROUBLES_MAX]]
-    if len(troubled) > TROUBLES_MAX:
-        parts.append(Text(f"  and {len(troubled) - TROUBLES_MAX} more", style="dim"))
-    done = sum(service.done for service in services)
-    total = sum(service.total for service in services)
-    words = f"{done} of {total} as wanted after {passed_s:.0f} s; Ctrl-C leaves it to the cluster"
-    return Group(*parts, Text(words, style="bold"))
 
 
 class Lines:

@@ -4,25 +4,25 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from meshswarm.actions.events import warn
+from meshswarm.actions.child import Caller
+from meshswarm.actions.events import Event, Progress, info, warn
 from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 from meshswarm.actions.stacks.plan import plan as plan_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.stack_plan import PlannedService
-from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.for_dashboard.forecasts import outcome
-from meshswarm.cli.terminal.options import Options
-from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.rows import node_name
+from meshswarm.actions.waiting.lines import Lines
+from meshswarm.actions.waiting.wait import LINES_MAX
+from meshswarm.children.forecasts import outcome
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.pasted import UNNAMED, load_pasted
 from meshswarm.errors import Invalid
 from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.formats.wording import count
+from meshswarm.reports.wording import node_name
 from meshswarm.store.view import View
 
 
-def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the plan: a row for each service of the stack, and the forecast of the change."""
     try:
         loaded = _loaded(order)
@@ -32,7 +32,7 @@ def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]
         yield "unnamed", None
         return
     warn(options.on_notice, loaded.warnings)
-    found = ask(options, lambda client: plan_stack(client, loaded, tell=options.on_notice))
+    found = options.ask(lambda client: plan_stack(client, loaded, tell=options.on_notice))
     made, foreseen, states = found.changes, found.forecast, found.dry_run
     kept = [name for name, effect in states.effects if effect == "unchanged"]
     services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
@@ -50,11 +50,17 @@ def plan(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]
     )
 
 
-def deploy(options: Options, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Deploy the stack and wait until it runs. It may remove only what the user has agreed to."""
     loaded, choices = _loaded(order), Choices(may_remove=order["removes"])
     yield "stack", loaded.spec.name
-    act(options, partial(deploy_stack, loaded=loaded, choices=choices))
+    lines = Lines(most=LINES_MAX)
+
+    def tell(event: Event) -> None:
+        for one in map(info, lines.after(event.slots)) if isinstance(event, Progress) else [event]:
+            options.on_notice(one)
+
+    options.ask(partial(deploy_stack, loaded=loaded, choices=choices, tell=tell))
 
 
 def _loaded(order: dict[str, Any]) -> Loaded:

@@ -1,1 +1,0 @@
-"""The command line as a child process of a manager, which runs it for the dashboard."""
