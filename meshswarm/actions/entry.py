@@ -7,6 +7,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.checks.before import check_services
 from meshswarm.actions.checks.floating_address import address_warnings, check_address
 from meshswarm.actions.checks.routes import left_outside, problems_after
 from meshswarm.actions.events import Accepted, Tell, info, warn, warning
@@ -61,6 +62,7 @@ async def put_entry(
     _check_address(view, settings, tell)
     resolve = Resolve.ALWAYS if "image" in changes else Resolve.CHANGED
     spec = await resolved_service(client, service_of(settings), resolve, tell)
+    check_services(await client.read(), [spec], tell)
     done = list((await client.propose(ConfigureEntry(settings=settings))).effects)
     await client.propose(PutConfig(name=ENTRY, data=_config(settings)))
     commands = [PutService(spec=spec), *_attachments(view, tell)]

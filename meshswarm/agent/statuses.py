@@ -5,7 +5,7 @@ from attrs import evolve
 from meshswarm.agent.task_record import Exit, Held, TaskRecord
 from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
-from meshswarm.network.endpoints import open_ports
+from meshswarm.store.lookups.ports import open_ports
 
 MAX_MESSAGE = 1_000
 """How many characters a status message has at most; a longer one is cut."""

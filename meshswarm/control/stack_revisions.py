@@ -17,16 +17,27 @@ from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.control.volumes.host_volumes import is_lost
+from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.ids import Version
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.apply import apply_command
+from meshswarm.store.guards.clashes import refuse_clashes
+from meshswarm.store.guards.volume_changes import refuse_changed_volumes
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.lookups.stack_revisions import last_succeeded, latest_revision, revisions_of
+from meshswarm.store.lookups.images import names_going_back
+from meshswarm.store.lookups.stack_revisions import (
+    find_revision,
+    last_succeeded,
+    latest_revision,
+    restored_spec,
+    revisions_of,
+)
 from meshswarm.store.topics.stack_revisions import RevertStack, SettleRevision
 from meshswarm.store.view import View
 
@@ -89,14 +100,29 @@ def _settle(state: PassState, revision: StackRevision) -> None:
         if _is_migrating(state.view, revision):
             return
         revert = RevertStack(name=name, version=version, reason=reason)
-        refusal = apply_command(state.view, revert).outcome.error
+        refusal = _revert(state, revision, revert)
         if refusal is None:
-            state.do(revert)
             # New tasks name the versions of their services, which only the commit gives them.
             state.wake(state.now_ms)
             return
         reason = f"the stack was not rolled back, since {refusal.message}; {reason}"
     state.do(SettleRevision(name=name, version=version, outcome=verdict.outcome, reason=reason))
+
+
+def _revert(state: PassState, failed: StackRevision, revert: RevertStack) -> MeshswarmError | None:
+    """Return to the revision's fallback, or return why a user could not do that either."""
+    view = state.view
+    if (refusal := apply_command(view, revert).outcome.error) is not None:
+        return refusal
+    stack = restored_spec(view, find_revision(view, revert.name, failed.fallback))
+    try:
+        refuse_clashes(view, specs_of(stack), stack.name)
+        refuse_changed_volumes(view, stack.services, stack.jobs)
+    except Conflict as error:
+        return error
+    for command in (revert, *names_going_back(view, specs_of(stack))):
+        state.do(command)
+    return None
 
 
 def _proven(view: View, revision: StackRevision) -> set[str]:

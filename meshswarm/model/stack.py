@@ -53,3 +53,8 @@ class Owner:
     def key(self) -> str:
         """Return `KIND/NAME`, which is unique in the cluster."""
         return f"{self.kind}/{self.name}"
+
+
+def specs_of(stack: StackSpec) -> list[ServiceSpec]:
+    """Return the specs of the stack's services, and those for the runs of its jobs."""
+    return [*stack.services, *(job.service for job in stack.jobs)]

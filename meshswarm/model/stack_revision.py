@@ -75,6 +75,8 @@ class StackRevision:
     """If the revision only records the stack as a commit found it: when that commit became due."""
     restores: int = 0
     """The revision to which this one has returned; 0 for a deploy."""
+    only: str = ""
+    """The one service that has returned to that revision; empty if the whole stack has."""
     fallback: int = 0
     """The revision to which the cluster returns if this one fails; 0 if it does not return."""
     no_fallback: str = ""

@@ -12,6 +12,7 @@ from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
 
 _SHORT_ID = 12
@@ -105,11 +106,6 @@ def carries_traffic(node: Node) -> bool:
     if node.state is NodeState.SUSPECT:
         return node.restart_ms > 0 and not node.is_shutting_down
     return node.state is not NodeState.DOWN
-
-
-def open_ports(spec: TaskSpec) -> tuple[Port, ...]:
-    """Return the published ports. As with Docker, a task with only internal networks has none."""
-    return () if spec.networks and all(use.internal for use in spec.networks) else spec.ports
 
 
 def endpoint_of(view: View, task: Task) -> Endpoint | None:

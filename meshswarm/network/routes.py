@@ -17,8 +17,9 @@ from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
-from meshswarm.network.endpoints import Endpoint, endpoint_of, open_ports
+from meshswarm.network.endpoints import Endpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.lookups.restored import GONE
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View

@@ -13,14 +13,8 @@ from meshswarm.model.addresses import MAX_ADDRESSED_SERVICES
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, Task
-from meshswarm.network.endpoints import (
-    Endpoint,
-    Standing,
-    carries_traffic,
-    chosen,
-    endpoint_of,
-    open_ports,
-)
+from meshswarm.network.endpoints import Endpoint, Standing, carries_traffic, chosen, endpoint_of
+from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
 
 MAX_NAMED = 5

@@ -4,7 +4,7 @@ This module finds the objects that a command touches. `lookups.owners` knows the
 `guards` says what else a spec may ask for.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
@@ -25,8 +25,13 @@ from meshswarm.store.guards.folders import stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.guards.specs import SpecGuard
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by
-from meshswarm.store.lookups.owners import NETWORK, VOLUME, Owners, uses_of
-from meshswarm.store.lookups.stack_revisions import last_succeeded, restored_spec, revisions_of
+from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, VOLUME, Owners, uses_of
+from meshswarm.store.lookups.stack_revisions import (
+    last_succeeded,
+    restored_spec,
+    revisions_of,
+    task_after,
+)
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import images as image_commands
@@ -61,7 +66,7 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         if access.role is AccessRole.ADMIN:
             continue
         _check_queries(one, client, access, view)
-        touched = list(touched_by(one, view))
+        touched = [*touched_by(one, view), *_by_label(one)]
         if isinstance(one, SyncSource) and not one.forced:  # any one stack allows a poll
             touched = [each for each in touched if each.stack in access.stacks] or touched
         _check_touched(touched, client, access, owners)
@@ -77,6 +82,17 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
                 guard.check(spec)
                 mounted = (Touched("stack", name, name) for name in stacks_in_mounts(view, spec))
                 _check_touched(mounted, client, access, owners)
+
+
+def _by_label(command: Simple) -> Iterator[Touched]:
+    """Yield the stack in which Docker's API would list a config, a secret or a network."""
+    labels: Mapping[str, str] = {}
+    if isinstance(command, commands.PutConfig | commands.PutSecret):
+        labels = command.labels
+    elif isinstance(command, docker_commands.DeclareNetwork):
+        labels = command.network.use.labels
+    if stack := labels.get(STACK_LABEL):
+        yield Touched("stack", stack, stack)
 
 
 def _check_queries(command: Simple, client: str, access: Access, view: View) -> None:
@@ -131,11 +147,8 @@ def _new_specs(command: Simple, view: View) -> Iterator[ServiceSpec]:
             yield spec
         case docker_commands.PostService():
             yield from _posted_specs(command, view)
-        case commands.RollBackService(service_id=key, revision=number) if key in view.services:
-            rollout = view.rollouts.get(key)
-            number = number or (rollout.stable_revision if rollout else 0)
-            if revision := view.revisions[key].get(number):
-                yield evolve(view.services[key].spec, task=revision.task)
+        case commands.RollBackService(service_id=key) if task := task_after(view, command):
+            yield evolve(view.services[key].spec, task=task)
 
 
 def _new_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterator[StackSpec]:

@@ -133,7 +133,9 @@ REGISTRY: Mapping[type, Row] = {
         rollouts.pause_rollout, "pause the rollout of {service_id}", needs=DEPLOY
     ),
     commands.ResumeRollout: Row(rollouts.resume_rollout, say.resume_rollout, needs=DEPLOY),
-    commands.RollBackService: Row(rollouts.roll_back_service, say.roll_back_service, needs=DEPLOY),
+    commands.RollBackService: Row(
+        stack_revisions.roll_back_service, say.roll_back_service, needs=DEPLOY
+    ),
     commands.RestartService: Row(
         rollouts.restart_service, "restart service {service_id}", needs=DEPLOY
     ),

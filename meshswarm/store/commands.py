@@ -114,6 +114,9 @@ class RollBackService:
     revision: int | None = None
     is_stable: bool = False
     """Whether an update that fails returns to this revision, even before the rollback has ended."""
+    stack_revision: int = 0
+    """The stack revision that had these tasks. With it, the stack gets a revision too, and the
+    service need not have kept a `revision` of its own."""
 
 
 @frozen(kw_only=True)

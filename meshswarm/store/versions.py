@@ -84,6 +84,9 @@ WITH_REPOSITORY = (0, 4)
 WITH_RECOVERY = (0, 4)
 """The first release whose rollouts trust health checks, and end their pauses by themselves."""
 
+WITH_ONE_COUNTER = (0, 5)
+"""The first release in which the rollback of a service makes a revision of its stack."""
+
 WITH_AILMENTS = (0, 5)
 """The first release whose nodes report what ails them."""
 

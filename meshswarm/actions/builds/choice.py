@@ -93,7 +93,7 @@ async def chosen_builds(
 
 
 async def foretell_builds(
-    client: Client, loaded: Loaded, rebuild: bool | None, tell: Tell
+    client: Client, loaded: Loaded, rebuild: bool | None, tell: Tell, only: Collection[str] = ()
 ) -> set[str]:
     """Report which images a deploy would build, after checking their Dockerfiles and order.
 
@@ -102,7 +102,7 @@ async def foretell_builds(
     if not loaded.builds:
         return set()
     view = await client.read(Table.IMAGES)
-    wanted = await chosen_builds(view, loaded, rebuild, tell)
+    wanted = await chosen_builds(view, loaded, rebuild, tell, only)
     images = {build.image for build in wanted}
     for build in in_order(wanted, loaded.builds, dockerfile_of):
         purpose = ", only as the base of another" if images.isdisjoint(build.recipe.names) else ""

@@ -6,16 +6,17 @@ not part of `store.apply`, because the result of a command in the log may never 
 
 from collections.abc import Sequence
 
-from meshswarm.actions.checks.clashes import refuse_clashes, refuse_taken_names
+from meshswarm.actions.checks.effect import Effect, effect_of
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
 from meshswarm.actions.checks.standby import check_standby
 from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
-from meshswarm.actions.checks.volume_changes import changes_held_volumes, refuse_changed_volumes
-from meshswarm.actions.events import Tell
+from meshswarm.actions.checks.volume_warnings import shared_volumes
+from meshswarm.actions.events import Tell, warn
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.store.guards.clashes import refuse_clashes, refuse_taken_names
+from meshswarm.store.guards.volume_changes import changes_held_volumes, refuse_changed_volumes
 from meshswarm.store.lookups import git
 from meshswarm.store.view import Table, View
 
@@ -57,6 +58,7 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
         refuse_stuck(view, stack)
     check_ties(view, specs_of(stack), names_in(view, stack.name), tell)
     check_standby(view, specs_of(stack), names_in(view, stack.name), tell)
+    _tell_effect(effect_of(view, specs_of(stack), stack.name), stack.services, tell)
 
 
 def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
@@ -78,3 +80,8 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
             check_ties(view, [spec], (), tell, is_whole=False)
     if specs:
         check_standby(view, specs, (), tell)
+        _tell_effect(effect_of(view, specs), specs, tell)
+
+
+def _tell_effect(effect: Effect, specs: Sequence[ServiceSpec], tell: Tell) -> None:
+    warn(tell, [*effect.left, *effect.deleted, *shared_volumes(specs)])

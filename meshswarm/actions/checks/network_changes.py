@@ -12,7 +12,6 @@ import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations, product
 
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.checks.overlay_status import Overlay, stop_command, users_by_network
 from meshswarm.control.networks import Users
 from meshswarm.errors import Conflict
@@ -20,7 +19,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.view import View
 
 

@@ -17,11 +17,6 @@ MOST_TOLD = 20
 """The number of known networks that an error lists."""
 
 
-def specs_of(stack: StackSpec) -> list[ServiceSpec]:
-    """Return the specs of the stack's services, and those for the runs of its jobs."""
-    return [*stack.services, *(job.service for job in stack.jobs)]
-
-
 def fitted_stack(view: View, stack: StackSpec) -> StackSpec:
     """Return the stack with `fitted` services and jobs."""
     return evolve(

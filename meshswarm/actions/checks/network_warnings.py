@@ -19,7 +19,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
 from meshswarm.network.attachment import is_ndots
-from meshswarm.network.endpoints import open_ports
+from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
 
 MOST_NODES = 5

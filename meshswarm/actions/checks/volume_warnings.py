@@ -3,7 +3,7 @@
 Pure.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 from meshswarm.actions.checks.network_warnings import in_words
 from meshswarm.control.volumes.host_volumes import volumes_of
@@ -12,7 +12,7 @@ from meshswarm.formats.wording import count
 from meshswarm.model.host_data import data_paths, is_path, is_shared, path_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.reports.wording import node_name
+from meshswarm.store.guards.volume_changes import nodes_with
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import View
 
@@ -21,7 +21,10 @@ def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
     """Return the warnings about services that are to get these specs. `view` is the state before
     the change."""
     rows = tuple(specs)
-    return [*(warning for spec in rows for warning in data_left_behind(view, spec)), *_shared(rows)]
+    return [
+        *(warning for spec in rows for warning in data_left_behind(view, spec)),
+        *shared_volumes(rows),
+    ]
 
 
 def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
@@ -57,15 +60,7 @@ def _is_new(view: View, mount: Mount, spec: ServiceSpec) -> bool:
     return all(name_for(_name_of(mount), spec.name, row.slot) not in places_of(row) for row in rows)
 
 
-def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
-    """Return the nodes on which the service has used the volume."""
-    rows = (row for row in view.held_volumes.values() if row.service == service)
-    places = (places_of(row).get(name_for(volume, service, row.slot)) for row in rows)
-    found = {node_id for node_id in places if node_id is not None}
-    return sorted(node_name(view, node_id) or node_id for node_id in found)
-
-
-def _shared(specs: Iterable[ServiceSpec]) -> Iterator[str]:
+def shared_volumes(specs: Iterable[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence about the services whose replicas on one node write to the same volume."""
     found = [(spec, names) for spec in specs if (names := written_together(spec))]
     if not found:

@@ -7,9 +7,8 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.actions.checks.network_specs import specs_of
-from meshswarm.actions.events import Applied, Event, Tell, warn
-from meshswarm.actions.git import data_left
+from meshswarm.actions.checks import effect
+from meshswarm.actions.events import Applied, Event, Notice, Tell, warn
 from meshswarm.actions.git.builds import with_current_images
 from meshswarm.actions.git.checkout import load_folder
 from meshswarm.actions.stacks.changes import removed_by, spec_changes
@@ -27,7 +26,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.git import LEAVES_DATA, Folder, GitStack
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import MountKind
 from meshswarm.reports.git import force_command
 from meshswarm.store.lookups import git
@@ -47,8 +46,8 @@ async def deploy_folder(
     load = partial(load_folder, is_named=folder.is_named, identity=identity)
     if (loaded := await asyncio.to_thread(load, root, folder.path, folder.stack)) is None:
         raise Unavailable("the leader's copy of the commit was deleted")
-    present = await client.read(*data_left.TABLES)
-    left = data_left.data_left(present, with_kept_folders(present, loaded))
+    present = await client.read(*effect.TABLES)
+    left = effect.data_left(present, with_kept_folders(present, loaded))
     is_confirmed = row.confirmed == row.fingerprint
     warn(tell, [*(left if is_confirmed else ()), *loaded.warnings])  # lists show only the first
     if not row.baseline:
@@ -74,7 +73,8 @@ async def deploy_folder(
     def told(event: Event) -> None:
         if isinstance(event, Applied) and not row.baseline:
             warn(tell, _changes_by_takeover(event, row.name))
-        tell(event)
+        if not (isinstance(event, Notice) and event.text in left):
+            tell(event)
 
     try:
         await deploy(client, loaded, choices, wait_s=None, tell=told)

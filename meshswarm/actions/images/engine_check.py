@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Collection
 
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.events import Tell, warn
 from meshswarm.actions.images.look_alikes import Engines, other_builders, running_tasks, warnings_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
@@ -18,7 +17,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.image import familiar
 from meshswarm.model.registry import COPIES, EngineCopy, is_tag
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.view import Table, View
 

@@ -10,11 +10,11 @@ from meshswarm.actions.checks.after import (
     warn_of_names,
     warn_of_ports,
     warn_of_running,
-    warn_of_volumes,
 )
+from meshswarm.actions.checks.effect import unnamed_deleted
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.rights import rights_first
-from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info
+from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore, info, warn
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.standby.snapshots import before_update
 from meshswarm.actions.waiting.slots import Goal
@@ -24,9 +24,17 @@ from meshswarm.features.autoscale.decide.limits import limits_at
 from meshswarm.formats.wording import span
 from meshswarm.model.service import ServiceSpec
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.store.commands import Command, PutService, RollBackService, ScaleService
+from meshswarm.store.commands import (
+    Command,
+    PutService,
+    RestartService,
+    RollBackService,
+    ScaleService,
+)
+from meshswarm.store.lookups.images import names_going_back
+from meshswarm.store.lookups.stack_revisions import task_after
 from meshswarm.store.topics.docker_objects import PostService
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 ANY = Goal()
 
@@ -42,15 +50,17 @@ async def change(
     *makes: Make,
     goal: Goal = ANY,
     amend: Amend | None = None,
+    tables: Sequence[Table] = (),
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
     """Submit commands that are made from the present view, and wait for the changed services.
 
-    `goal` adds conditions to the wait. With `wait_s` None, return once the commands are accepted.
+    `goal` adds conditions to the wait, and `tables` adds to the view. With `wait_s` None, return
+    once the commands are accepted.
     """
     record = Recorder(tell)
-    view = await client.read(*dict.fromkeys((*TABLES, *before.TABLES)))
+    view = await client.read(*dict.fromkeys((*TABLES, *before.TABLES, *tables)))
     made = [make(view) for make in makes]  # all of them, before the first is proposed
     wanted = [command for command in made if command is not None]
     commands, of_ports = await _submit(client, view, wanted, amend, record)
@@ -90,6 +100,8 @@ async def _submit(
     async with rights_first(client, *commands):
         before.check_services(view, _new_specs(view, commands), tell)
         check_by_hand(view, commands, tell)
+    restarted = (view.services[x.service_id] for x in commands if isinstance(x, RestartService))
+    warn(tell, unnamed_deleted(view, [one.spec for one in restarted]))
     if amend is not None:
         commands = await amend(client, view, commands)
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
@@ -98,14 +110,28 @@ async def _submit(
     await before_update(client, view, updates, tell)
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
+    await take_names_back(client, view, _new_specs(view, list(filter(_goes_back, commands))))
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))
     specs = _new_specs(view, commands)
     present = {row.spec.name: row.spec for one in specs if (row := view.service_named(one.name))}
-    warn_of_volumes(view, specs, tell)
     for spec in specs:
         if spec.autoscale and present.get(spec.name, spec).replicas != spec.replicas:
             tell(info(after_scaling(spec, now_ms())))
     return commands, warn_of_ports(view, specs, list(present.values()), tell=tell)
+
+
+def _goes_back(command: Command) -> bool:
+    is_posted_back = isinstance(command, PostService) and bool(command.back_to)
+    return is_posted_back or isinstance(command, RollBackService)
+
+
+async def take_names_back(client: Client, before: View, specs: Sequence[ServiceSpec]) -> None:
+    """After a rollback to these specs, let the names of their images mean those images again."""
+    if specs:
+        with change_accepted():
+            view = evolve(before, images=(await client.read(Table.IMAGES)).images)
+            for command in names_going_back(view, specs):
+                await client.propose(command)
 
 
 def _new_specs(view: View, commands: Sequence[Command]) -> list[ServiceSpec]:
@@ -117,9 +143,8 @@ def _new_specs(view: View, commands: Sequence[Command]) -> list[ServiceSpec]:
                 found.append(spec)
             case ScaleService(service_id=key, replicas=replicas):
                 found.append(evolve(view.services[key].spec, replicas=replicas))
-            case RollBackService(service_id=key, revision=int() as number):
-                if revision := view.revisions[key].get(number):
-                    found.append(evolve(view.services[key].spec, task=revision.task))
+            case RollBackService(service_id=key) if task := task_after(view, command):
+                found.append(evolve(view.services[key].spec, task=task))
     return found
 
 

@@ -26,12 +26,14 @@ from meshswarm.actions.events import (
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.registries.deploying import ImageUpdate
 from meshswarm.actions.services.change import Make, change
-from meshswarm.actions.stacks.revisions import secrets_in_words
+from meshswarm.actions.stacks.prefetch import fetch_images
+from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted
 from meshswarm.client import Client
-from meshswarm.errors import Invalid
+from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.file import FileKind
+from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import (
     Command,
@@ -45,9 +47,15 @@ from meshswarm.store.commands import (
     ScaleService,
 )
 from meshswarm.store.handlers.files import users_of
-from meshswarm.store.lookups.stack_revisions import replaced_secrets
+from meshswarm.store.lookups.stack_revisions import (
+    replaced_secrets,
+    revisions_of,
+    task_after,
+    task_before,
+    task_in,
+)
 from meshswarm.store.lookups.stopped import is_stopped, started
-from meshswarm.store.versions import WITH_RECOVERY, managers_know
+from meshswarm.store.versions import WITH_ONE_COUNTER, WITH_RECOVERY, managers_know
 from meshswarm.store.view import Table, View
 
 Edit = Callable[[ServiceSpec], ServiceSpec]
@@ -143,34 +151,59 @@ async def rollback(
     wait_s: float | None = WAIT_S,
     tell: Tell = ignore,
 ) -> Result:
-    """Return the service to a revision, by default to the one before its last rollout.
+    """Return the service to a revision, by default to the last that differs and has worked.
 
     Warn if that brings back a replaced secret.
     """
     record = Recorder(tell)
     if secrets := await secrets_of_rollback(client, name, to):
         record(warning(secrets_in_words(secrets)))
-    await change(client, partial(_going_back, name, to), wait_s=wait_s, tell=record)
+
+    async def fetch(client: Client, view: View, commands: list[Command]) -> list[Command]:
+        command, spec = _going_back(name, to, view), view.find_service(name).spec
+        if command.stack_revision:
+            record(info(f"{spec.name} returns to stack revision {command.stack_revision}"))
+        if (task := task_after(view, command)) and images_needed(task) and spec.replicas:
+            specs = [evolve(spec, task=task)]
+            await fetch_images(client, spec.stack or "", specs, wait_s or WAIT_S, record)
+        return commands
+
+    make = partial(_going_back, name, to)
+    await change(client, make, amend=fetch, tables=HISTORY, wait_s=wait_s, tell=record)
     return record.result
 
 
 async def secrets_of_rollback(client: Client, name: str, to: int | None) -> tuple[str, ...]:
     """Return the replaced secrets that a rollback of the service would bring back."""
-    tables = (Table.SERVICES, Table.JOBS, Table.REVISIONS, Table.ROLLOUTS)
-    view = await client.read(*tables, Table.SECRETS, Table.KEPT_FILES)
+    tables = (*TABLES, *HISTORY, Table.JOBS, Table.SECRETS, Table.KEPT_FILES)
+    view = await client.read(*dict.fromkeys(tables))
     service = view.find_service(name)
-    target = view.revisions[service.id].get(_going_back(name, to, view).revision or 0)
-    uses = target.task.files if target is not None else ()
+    target = task_after(view, _going_back(name, to, view))
+    uses = target.files if target is not None else ()
     return tuple(replaced_secrets(view, uses, service.spec.task.files))
 
 
 def _going_back(name: str, to: int | None, view: View) -> RollBackService:
-    found = view.find_service(name)
-    last, number = view.rollouts.get(found.id), to
-    if number is None and last is not None and not last.phase.goes_back:
-        number = last.stable_revision if last.stable_revision != found.revision else None
-    is_known = managers_know(view, WITH_RECOVERY)
-    return RollBackService(service_id=found.id, revision=number, is_stable=is_known)
+    service, is_known = view.find_service(name), managers_know(view, WITH_RECOVERY)
+    name, kept = service.spec.name, view.revisions[service.id]
+    command = RollBackService(service_id=service.id, revision=to, is_stable=is_known)
+    if service.spec.mode.is_job or (to is not None and to not in kept):
+        return command  # the cluster refuses it
+    task = task_before(view, service) if to is None else kept[to].task
+    last = view.rollouts.get(service.id)
+    if to is None and last and last.is_under_way and not last.phase.goes_back:
+        to = last.stable_revision if kept[last.stable_revision].task == task else None
+    to = to or max((number for number, one in kept.items() if one.task == task), default=None)
+    rows = revisions_of(view, service.spec.stack or "")
+    fitting = [row for row in rows if task is not None and task_in(row, name) == task]
+    if fitting and fitting[-1] is not rows[-1] and managers_know(view, WITH_ONE_COUNTER):
+        return evolve(command, revision=to, stack_revision=fitting[-1].number)
+    if to is None:
+        raise Conflict(
+            f"service {name} has no earlier revision that differs and has worked",
+            hint=f"name one with --to; meshswarm service inspect {name} lists them",
+        )
+    return evolve(command, revision=to)
 
 
 async def pause(client: Client, name: str, *, tell: Tell = ignore) -> Result:

@@ -2,16 +2,15 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
-from attrs import Factory, evolve, frozen
+from attrs import Factory, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
 from meshswarm.actions.checks.after import (
     warn_of_names,
     warn_of_ports,
     warn_of_running,
-    warn_of_volumes,
 )
-from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes
 from meshswarm.actions.checks.standby import tell_of_protection
 from meshswarm.actions.events import (
@@ -40,9 +39,9 @@ from meshswarm.actions.stacks.deployed_files import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prefetch import prefetch_images
-from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare, state_for
+from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare, state_for
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
-from meshswarm.actions.stacks.selection import builds_for, narrowed, part_of, with_rest
+from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.snapshots import before_deploy
 from meshswarm.actions.waiting.slots import Goal
@@ -51,7 +50,7 @@ from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.image import ProjectPath
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
@@ -100,24 +99,12 @@ async def deploy(
     choices = await revisions.with_base(client, loaded.spec.name, choices)
     built = await with_images(client, loaded, choices, record)
     if choices.only or choices.keeps_orphans:
-        built, choices = await _in_part(client, built, choices, record)
+        built, choices = await in_part(client, built, choices, record)
     if choices.with_logins:
         await take_logins(client, specs_of(loaded.spec), record)
     stack = await submit(client, built, choices, record, WAIT_S if wait_s is None else wait_s)
     await follow(client, stack, wait_s, record)
     return record.report()
-
-
-async def _in_part(
-    client: Client, loaded: Loaded, choices: Choices, tell: Tell
-) -> tuple[Loaded, Choices]:
-    """Return the project and the choices of a deploy that leaves some services as they are."""
-    view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-    orphans = removed_by(view, loaded.spec, replace=choices.replace)
-    if orphans and not choices.only:
-        tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
-        choices = evolve(choices, only={one.name for one in specs_of(loaded.spec)})
-    return narrowed(view, loaded, choices.only) if choices.only else loaded, choices
 
 
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
@@ -150,7 +137,7 @@ async def submit(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     spec = with_rest(before, part, choices.only)
     await prefetch_images(client, before, spec, fetch_s, tell)
-    for line in _removals(removed_by(before, spec, replace=True), loaded.left_out):
+    for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
     put = revisions.with_files(put, versions := await put_files(client, loaded, tell))
@@ -166,7 +153,6 @@ async def submit(
         tell_of_digests(before, spec.services, tell)
         for line in replica_changes(before, spec):
             tell(info(line))
-        warn_of_volumes(before, spec.services, tell)
         tell(Accepted(effects))
         guarded = await revisions.guarded_revision(client, put, tell)
         after = await client.read(*APPLIED_TABLES)

@@ -5,14 +5,15 @@ from collections.abc import Iterator, Mapping
 from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import foretell_builds
-from meshswarm.actions.checks.after import warn_of_volumes
-from meshswarm.actions.checks.network_specs import specs_of
+from meshswarm.actions.checks.rights import check_rights
 from meshswarm.actions.events import Effects, Tell, ignore
 from meshswarm.actions.stacks.changes import project_paths, spec_changes
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.deployed_files import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
-from meshswarm.actions.stacks.prepare import USUAL, Choices, prepare
+from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
+from meshswarm.actions.stacks.prepare import USUAL, Choices, in_part, prepare
+from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.stack_plan import SOURCES
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -21,6 +22,7 @@ from meshswarm.formats.wording import count
 from meshswarm.ids import Index
 from meshswarm.model.image import familiar
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import specs_of
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.view import View
@@ -66,20 +68,27 @@ async def dry_run(
     try:
         if choices.project is not None and not choices.replace:
             await check_project(client, loaded.spec, choices.project)
-        images = await foretell_builds(client, loaded, choices.rebuild, tell)
+        images = await foretell_builds(client, loaded, choices.rebuild, tell, choices.only)
+        if choices.only or choices.keeps_orphans:
+            loaded, choices = await in_part(client, loaded, choices, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)
-        stack = await with_contents(client, view, loaded, stack, tell, sends=False)
+        part = part_of(stack, choices.only)
+        part = await with_contents(client, view, loaded, part, tell, sends=False)
+        stack = with_rest(view, part, choices.only)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
     commands = (*files, *bindings, PutStack(spec=stack))
+    await check_rights(client, *bindings, PutStack(spec=stack), is_plan=True)
     effects: Effects = ()
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)
         if applied.outcome.error is not None:
             return Planned(refused=applied.outcome.error)
         after, effects = applied.view, applied.outcome.effects
-    warn_of_volumes(view, stack.services, tell)
+    built = {familiar(name) for build in loaded.builds for name in build.recipe.names}
+    pulled = [x for x in changed_specs(view, stack) if familiar(x.task.image or "") not in built]
+    await refuse_missing_images(client, view, pulled)
     rebuilt = {one.name for one in specs_of(stack) if familiar(one.task.image or "") in images}
     rebuilt -= {name for name, effect in effects if effect == "created"}
     effects = tuple((name, "updated" if name in rebuilt else effect) for name, effect in effects)

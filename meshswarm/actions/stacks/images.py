@@ -4,7 +4,6 @@ from collections.abc import Collection
 
 from attrs import evolve
 
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.actions.events import Accepted, Tell, ignore, note
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.deploy import with_images
@@ -18,6 +17,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.registry import images_needed
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.stack import specs_of
 
 
 async def build(client: Client, loaded: Loaded, choices: Choices, *, tell: Tell = ignore) -> None:

@@ -6,7 +6,11 @@ from contextlib import suppress
 
 from attrs import Factory, define
 
+from meshswarm.actions.checks.effect import effect_of
+from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, info, note, warning
+from meshswarm.actions.registries.pins import Unresolved
+from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.client import Client
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.volumes.host_volumes import data_for
@@ -23,13 +27,12 @@ from meshswarm.model.registry import (
     NeededImage,
     Prefetch,
     PrefetchReport,
+    Verdict,
     images_needed,
 )
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.task import TaskState
-from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.lookups.images import users_of
 from meshswarm.store.lookups.registries import engine_nodes
 from meshswarm.store.lookups.volumes import places_of
@@ -145,22 +148,22 @@ async def fetch_images(
 
 
 def changed_specs(view: View, stack: StackSpec) -> list[ServiceSpec]:
-    """Return the services and jobs that will get new tasks; none if the stack is new. Pure."""
-    present = {one.spec.name: one.spec for one in view.services_of(stack.name)}
-    present |= {job.spec.service.name: job.spec.service for job in jobs_of(view, stack.name)}
-
-    def is_changed(spec: ServiceSpec) -> bool:
-        old = present.get(spec.name)
-        return old is None or _is_off(old) or not is_as_asked(spec.task, old.task)
-
-    specs = (*stack.services, *(job.service for job in stack.jobs)) if present else ()
-    return [
-        one for one in specs if images_needed(one.task) and not _is_off(one) and is_changed(one)
-    ]
+    """Return the services and jobs that need images for new tasks; none if the stack is new."""
+    started = effect_of(view, specs_of(stack), stack.name).started
+    return [one for one in started if images_needed(one.task)] if names_in(view, stack.name) else []
 
 
-def _is_off(spec: ServiceSpec) -> bool:
-    return spec.replicas == 0 and spec.autoscale is None and not spec.mode.is_global
+async def refuse_missing_images(client: Client, view: View, specs: Sequence[ServiceSpec]) -> None:
+    """Raise `MeshswarmError` if `fetch_images` is sure to fail. No node pulls anything."""
+    searches = searches_for(view, [one for one in specs if not one.task.image_digest])
+    names = {name for one in searches if one.is_decisive for name in one.services}
+    if not names:
+        return
+    _, warnings = await resolve_digests(client, [one for one in specs if one.name in names])
+    for one in (one for one in warnings if isinstance(one, Unresolved) and not one.fallback):
+        if one.answer.verdict is Verdict.UNKNOWN_IMAGE:
+            hint = f"correct the name, or send the image: `meshswarm image push {one.image}`"
+            raise MeshswarmError(f"no node can get the {one.reason}", hint=hint)
 
 
 def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
@@ -281,7 +284,7 @@ class _Asking:
         try:
             last = await self._last_report(asked, node)
         except Denied:
-            return  # the cluster will refuse the stack for the same reason, in better words
+            return  # the node may not have the login yet, or the cluster will refuse the stack
         except (MeshswarmError, TimeoutError) as error:
             why = error.message if isinstance(error, MeshswarmError) else "it is silent"
             self._tell(note(f"{node.name} could not be asked for {search.needed.image}: {why}"))

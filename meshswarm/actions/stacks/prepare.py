@@ -9,25 +9,32 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.git import check_by_hand
-from meshswarm.actions.checks.network_specs import specs_of, upgrade_notes
+from meshswarm.actions.checks.network_specs import upgrade_notes
 from meshswarm.actions.checks.rights import rights_first
 from meshswarm.actions.checks.ties import names_in
-from meshswarm.actions.events import Tell, note
+from meshswarm.actions.events import (
+    Tell,
+    note,
+)
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
-from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
+from meshswarm.actions.stacks.changes import (
+    removed_by,
+    with_kept_replicas,
+)
 from meshswarm.actions.stacks.folder_sending import check_folders
 from meshswarm.actions.stacks.kept_files import warn_of_kept_files
+from meshswarm.actions.stacks.selection import narrowed
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
 from meshswarm.errors import Conflict
 from meshswarm.model.resolve import Resolve
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import Command, PutStack
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 
 @frozen(kw_only=True)
@@ -121,3 +128,15 @@ async def prepare(
         client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
     )
     return stack, located.commands
+
+
+async def in_part(
+    client: Client, loaded: Loaded, choices: Choices, tell: Tell
+) -> tuple[Loaded, Choices]:
+    """Return the project and the choices of a deploy that leaves some services as they are."""
+    view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
+    orphans = removed_by(view, loaded.spec, replace=choices.replace)
+    if orphans and not choices.only:
+        tell(note(f"without --remove-orphans, these stay as they are: {', '.join(orphans)}"))
+        choices = evolve(choices, only={one.name for one in specs_of(loaded.spec)})
+    return narrowed(view, loaded, choices.only) if choices.only else loaded, choices

@@ -37,11 +37,14 @@ from meshswarm.model.stack_revision import (
 )
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack
+from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.stack_revisions import check_latest
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import (
+    last_succeeded,
     latest_revision,
     migrations_of,
+    replaced_secrets,
     revision_before,
     revisions_of,
 )
@@ -81,6 +84,10 @@ async def put_command(
         elif choices.message:
             tell(note(why))
         return PutStack(spec=spec)
+    if goes_back and not choices.git_attempt and (old := await _job_secrets(client, before, spec)):
+        why = f"that would bring back the replaced {listed(old)}"
+        tell(warning(f"the stack is not rolled back if this deploy fails: {why}"))
+        goes_back = False
     folder = choices.project.directory if choices.project is not None else None
     said = RevisionNote(
         message=choices.message,
@@ -94,6 +101,22 @@ async def put_command(
     if choices.git_attempt:
         git.due_stack(await client.read(*git.TABLES), spec.name, choices.git_attempt)
     return PutStack(spec=spec, note=said, builds_on=builds_on, git_attempt=choices.git_attempt)
+
+
+async def _job_secrets(client: Client, before: View, spec: StackSpec) -> list[str]:
+    """Return the secrets of jobs that were replaced since the stack's last good revision.
+
+    Jobs always get the newest content. So once this deploy has stored its own secrets, the cluster
+    cannot tell who has replaced one.
+    """
+    if not any(job.spec.service.task.files for job in jobs_of(before, spec.name)):
+        return []
+    view = await client.read(*HISTORY, Table.SECRETS, Table.KEPT_FILES)
+    if (good := last_succeeded(revisions_of(view, spec.name))) is None:
+        return []
+    of_services = {use.source for one in good.spec.services for use in one.task.files}
+    own = (file.use for file in good.files if file.is_own and file.name not in of_services)
+    return replaced_secrets(view, own, ())
 
 
 def with_files(command: PutStack, versions: Mapping[str, Version]) -> PutStack:

@@ -16,6 +16,8 @@ from meshswarm.actions.events import (
     note,
     warning,
 )
+from meshswarm.actions.services.change import take_names_back
+from meshswarm.actions.stacks.prefetch import prefetch_images
 from meshswarm.actions.stacks.revisions import (
     HISTORY,
     goal_of,
@@ -30,7 +32,7 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.formats.wording import listed
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.model.volume_set import VolumeSet
 from meshswarm.store.handlers.files import is_as_asked
@@ -151,9 +153,12 @@ async def roll_back(
         raise Conflict(secrets_in_words(plan.secrets), hint=SECRETS_HINT)
     if plan.secrets:
         record(warning(secrets_in_words(plan.secrets)))
+    view = await client.read(*before.TABLES)
+    await prefetch_images(client, view, plan.spec, wait_s or WAIT_S, record)
     record(Proposing())
     effects = (await client.propose(plan.command)).effects
     record(Accepted(effects))
+    await take_names_back(client, view, specs_of(plan.spec))
     if all(effect == "unchanged" for _, effect in effects):
         record(note(f"the services are already as in stack revision {number}"))
     if wait_s is None:

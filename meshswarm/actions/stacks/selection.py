@@ -4,12 +4,11 @@ from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import NotFound
 from meshswarm.model.file import FileKind
-from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View

@@ -18,8 +18,9 @@ from meshswarm.errors import Invalid
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.network.endpoints import carries_traffic, open_ports
+from meshswarm.network.endpoints import carries_traffic
 from meshswarm.store.lookups.docker_swarm import swarm_of
+from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.topics.docker_swarm import PutDockerSwarm
 from meshswarm.store.view import View
 

@@ -3,6 +3,7 @@
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshswarm.actions.nodes.members import refuse_unreached, removal_of
 from meshswarm.api.docker.bodies import LABELS, json_of
 from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
 from meshswarm.api.docker.filters import Filters, filters_of
@@ -12,14 +13,11 @@ from meshswarm.api.docker.query import flag, object_version, out_of_sequence
 from meshswarm.api.docker.replies import list_reply, reply
 from meshswarm.api.exchange import backend_of
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Invalid
-from meshswarm.mesh.peers import Lane
+from meshswarm.errors import Conflict, Invalid, Unavailable
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.node import Availability, Node, NodeRole
 from meshswarm.store.lookups.docker_swarm import swarm_of, wanted_role
 from meshswarm.store.topics.docker_swarm import PostNode
-from meshswarm.store.topics.members import RemoveMember
-from meshswarm.store.topics.nodes import ForgetNode
 from meshswarm.store.view import View
 
 CHANGING_NODES = Need(AccessRole.ADMIN, "changing nodes")
@@ -96,16 +94,10 @@ async def update_node(request: Request) -> Response:
 
 
 async def _check_reach(client: Client, view: View, node: Node) -> None:
-    """Refuse a new manager that is up, but that this manager does not reach."""
-    member = view.members.get(node.id)
-    if member is not None and member.address and node.state is NodeState.READY:
-        reason = (await client.call(Lane.CONTROL, "reaches", node.id)).body
-        if reason is not None:
-            raise Invalid(
-                f"{node.name} cannot become a manager: it is not reached at {member.address}",
-                details=[str(reason)],
-                hint=f"open that port on {node.name}, or see `meshswarm help hosts`",
-            )
+    try:
+        await refuse_unreached(client, view, {node.name: node.id})
+    except (Conflict, Unavailable) as error:
+        raise Invalid(error.message, details=error.details, hint=error.hint) from error
 
 
 async def remove_node(request: Request) -> Response:
@@ -119,9 +111,8 @@ async def remove_node(request: Request) -> Response:
             "be demoted to worker before removal",
             hint=f"meshswarm node rm {node.name}, for a manager that is lost",
         )
-    removal = RemoveMember(member_id=node.id, force=flag(request, "force"))
     try:
-        await client.propose(removal if node.id in view.members else ForgetNode(node_id=node.id))
+        await client.propose(removal_of(view, node.id, force=flag(request, "force")))
     except Conflict as error:
         raise _failed_precondition(error) from error
     return Response()

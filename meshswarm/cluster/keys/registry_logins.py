@@ -80,10 +80,17 @@ class RegistryLogins:
             raise Denied(f"{peer.name} may only change {', '.join(stacks)}, not {asked.stack:.80}")
         hosts = registries_of(asked.needed.spec, view.images)
         host = next((one for one in hosts if one in view.registry_logins), None)
+        if stacks and host is not None and not self._may_lend(view, asked, host):
+            raise Denied(f"that node gets the login for {host} only with a task that needs it")
         login = () if host is None else self._opened(view, host)
         async with self._link_to(asked.node_id).stream(PREFETCH, request.body, login) as chunks:
             async for chunk in chunks:
                 yield chunk
+
+    def _may_lend(self, view: View, asked: Prefetch, host: str) -> bool:
+        """Return whether a limited client may have the login sent to this node."""
+        is_manager = any(peer.id == asked.node_id for peer in self._managers())
+        return is_manager or pulls_from(view, asked.node_id, host)
 
     def _link_to(self, node_id: NodeId) -> NodeLink:
         me = next((peer for peer in self._managers() if peer.id == self._endpoint.id), None)

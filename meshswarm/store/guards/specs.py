@@ -13,11 +13,12 @@ from attrs import evolve
 from meshswarm.errors import Denied
 from meshswarm.formats.placeholders import KNOWN, partly_filled
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.host_data import is_of_host, path_of
 from meshswarm.model.network import NetworkMode, NetworkUse
 from meshswarm.model.powers import HARMLESS_OPTIONS, OWN_LABELS, POWER_OF_OPTION
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.guards.fields import unclassified
-from meshswarm.store.lookups.owners import NETWORK, Named, Owners, uses_of
+from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, Named, Owners, uses_of
 from meshswarm.store.lookups.ports import PortUsers, ports_of
 
 
@@ -75,6 +76,9 @@ class SpecGuard:
         for wait in spec.depends_on:
             if not self._is_own_service(wait.service):
                 yield f"{spec.name} would delay the removal of {wait.service} by depending on it"
+        for labels in (spec.labels, task.labels):
+            if (stack := labels.get(STACK_LABEL)) and stack not in self._stacks:
+                yield f"a label would put {spec.name} into stack {stack:.80}"
         yield from _for_the_engine(spec)
         for use in task.networks:
             yield from self._in_network(spec, use)
@@ -120,6 +124,9 @@ class SpecGuard:
             yield f"network {name} does not span hosts, so it would tie other stacks to {spec.name}"
         for rule in spec.task.constraints:
             yield f"`{rule}` of {spec.name} would move other stacks in network {name}"
+        for path in map(path_of, spec.task.mounts):
+            if path and not is_of_host(path):
+                yield f"the path {path} of {spec.name} could move other stacks in network {name}"
 
     def _is_shared(self, name: str, *, is_known: bool) -> bool:
         """Return whether the network has a `name` of its own, which opens it to other stacks.

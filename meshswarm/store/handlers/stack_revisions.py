@@ -18,7 +18,7 @@ from meshswarm.model.stack_revision import (
     RevisionOutcome,
     StackRevision,
 )
-from meshswarm.store.commands import PutConfig, PutSecret, PutStack
+from meshswarm.store.commands import PutConfig, PutSecret, PutService, PutStack, RollBackService
 from meshswarm.store.handlers import configs, files, rollouts, services
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.standby import takeovers
@@ -34,6 +34,8 @@ from meshswarm.store.lookups.stack_revisions import (
     restored_spec,
     revisions_of,
     secrets_brought_back,
+    task_after,
+    task_in,
 )
 from meshswarm.store.lookups.volume_sets import find_set
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
@@ -106,13 +108,7 @@ def _record_present(transaction: Transaction, row: GitStack) -> None:
     is_good = latest is None or latest.outcome is RevisionOutcome.SUCCEEDED or row.held_by
     if not stack or not is_good or any(r.is_under_way and not r.phase.goes_back for r in moving):
         return
-    spec = StackSpec(
-        name=row.name,
-        services=tuple(one.spec for one in present),
-        jobs=tuple(one.spec for one in jobs_of(view, row.name)),
-        configs=tuple(name for name in stack.configs if name in view.configs),
-        secrets=tuple(name for name in stack.secrets if name in view.secrets),
-    )
+    spec = _present_stack(view, row.name)
     note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
     made = _revision(transaction, spec, evolve(note, message="with the changes by hand"))
     contents = {(file.kind, file.name, file.version): file for file in made.files}
@@ -172,6 +168,28 @@ def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects
         effects += tuple((one, "data restored") for one in find_set(transaction.view, set_id).names)
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)
+    return effects
+
+
+def roll_back_service(transaction: Transaction, command: RollBackService) -> Effects:
+    """Roll one service back. Its stack records that, so that no later rollback undoes it."""
+    view, task = transaction.view, task_after(transaction.view, command)
+    if not command.stack_revision or command.service_id not in view.services:
+        return rollouts.roll_back_service(transaction, command)
+    spec = view.services[command.service_id].spec
+    target = find_revision(view, spec.stack or "", command.stack_revision)
+    if task is None or task != task_in(target, spec.name):
+        raise Conflict(f"{spec.name} had other tasks in stack revision {target.number}")
+    if command.revision is not None:
+        effects = rollouts.roll_back_service(transaction, command)
+    else:
+        effects = services.put_service(transaction, PutService(spec=evolve(spec, task=task)))
+        service = transaction.view.services[command.service_id]
+        rollouts.turn_into_rollback(transaction, service, "a user has asked for it")
+    latest = latest_revision(view, target.spec.name) or target
+    note = evolve(latest.note, message=f"only {spec.name}", rollback_on_failure=False)
+    made = _revision(transaction, _present_stack(transaction.view, target.spec.name), note)
+    _record(transaction, evolve(made, restores=target.number, only=spec.name, origin=latest.origin))
     return effects
 
 
@@ -367,6 +385,17 @@ def _files_of(view: View, spec: StackSpec) -> tuple[RevisionFile, ...]:
             own = evolve(_file(kind, row), labels=row.labels, is_own=True)
             found[pin_key(kind, row.name), row.version] = own
     return tuple(found[key] for key in sorted(found))
+
+
+def _present_stack(view: View, name: str) -> StackSpec:
+    rows = (one for one in view.services_of(name) if not services.is_of_job(view, one))
+    return StackSpec(
+        name=name,
+        services=tuple(one.spec for one in rows),
+        jobs=tuple(one.spec for one in jobs_of(view, name)),
+        configs=tuple(one for one in view.stacks[name].configs if one in view.configs),
+        secrets=tuple(one for one in view.stacks[name].secrets if one in view.secrets),
+    )
 
 
 def _file(kind: FileKind, row: Config | Secret | KeptFile) -> RevisionFile:

@@ -1,11 +1,14 @@
 """Look up the cluster's images: by name, by their users, and the nodes that can have them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+
+from attrs import evolve
 
 from meshswarm.model.image import Image, ImageName, familiar
 from meshswarm.model.node import Node, NodeRole, NodeState
-from meshswarm.model.service import RuntimeKind, TaskSpec
+from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount
+from meshswarm.store.topics.images import NameImage, RemoveImage
 from meshswarm.store.view import View
 
 KEEPERS = 2
@@ -35,6 +38,30 @@ def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
     names = (one for one in (image.names if image else ()) if one.is_current)
     fitting = (one for one in names if one.name == wanted and one.stack in ("", stack))
     return max(fitting, key=lambda one: one.pushed_at, default=None)
+
+
+def names_going_back(view: View, specs: Iterable[ServiceSpec]) -> list[NameImage | RemoveImage]:
+    """Return the commands that take names from the images that a rollback to these specs leaves.
+
+    Otherwise the next deploy would run the rejected build again. A name stays if it means a newer
+    build by now.
+    """
+    present, found = dict(_present_specs(view)), dict[str, NameImage | RemoveImage]()
+    for spec in specs:
+        name, left = familiar(spec.task.image or ""), present.get(spec.name)
+        named = image_named(view, name, spec.stack) if "@" not in name else None
+        if not (spec.stack and named and left and left.image_digest == named.digest):
+            continue
+        back, naming = view.images.get(spec.task.image_digest), naming_of(view, name, spec.stack)
+        if back is None and naming is not None and naming.stack:
+            found[name] = RemoveImage(name=name, stack=spec.stack, force=True)
+        elif back is not None and back is not named:
+            had = next(
+                (one for one in reversed(back.names) if one.name == name), ImageName(name=name)
+            )
+            command = NameImage(digest=back.digest, name=name, stack=spec.stack)
+            found[name] = evolve(command, source_id=had.source_id, sources=had.sources)
+    return list(found.values())
 
 
 def users_of(view: View, digest: str) -> list[str]:

@@ -20,7 +20,7 @@ STACK, VOLUME, NETWORK = "stack", "volume", "network"
 Named = tuple[str, str]
 """The kind and the name of an object."""
 
-_STACK_LABEL = "com.docker.stack.namespace"
+STACK_LABEL = "com.docker.stack.namespace"
 
 
 def specs_in(view: View) -> list[ServiceSpec]:
@@ -104,7 +104,7 @@ class Owners:
         """
         found: dict[Named, str] = {}
         for name, row in self.view.declared_networks.items():
-            found[NETWORK, name] = row.use.labels.get(_STACK_LABEL) or self.by_name(name)
+            found[NETWORK, name] = row.use.labels.get(STACK_LABEL) or self.by_name(name)
         for spec in self.specs:
             stack = self.of_spec(spec)
             for (kind, name), defines in uses_of(spec):

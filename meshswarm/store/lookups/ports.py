@@ -33,3 +33,8 @@ class PortUsers:
         for spec, taken in self._users.get((port.published, port.protocol), ()):
             if port.host_ip == taken.host_ip or _ANY_ADDRESS & {port.host_ip, taken.host_ip}:
                 yield spec, taken
+
+
+def open_ports(spec: TaskSpec) -> tuple[Port, ...]:
+    """Return the published ports. As with Docker, a task with only internal networks has none."""
+    return () if spec.networks and all(use.internal for use in spec.networks) else spec.ports

@@ -11,7 +11,7 @@ from meshswarm.model.config import Config
 from meshswarm.model.dependency import Condition
 from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.job import RunPhase
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,
@@ -20,6 +20,7 @@ from meshswarm.model.stack_revision import (
     stack_revision_key,
 )
 from meshswarm.model.task import TaskState
+from meshswarm.store.commands import RollBackService
 from meshswarm.store.lookups.stopped import started
 from meshswarm.store.view import View
 
@@ -55,7 +56,7 @@ def last_succeeded(rows: Iterable[StackRevision]) -> StackRevision | None:
 
 
 def revision_before(view: View, stack: str) -> StackRevision:
-    """Return the last revision that succeeded before the present one.
+    """Return the last revision that succeeded before the present one, and differs from it.
 
     A rollback stands for the revision that it has restored, so each further rollback goes further
     back, and never to the version that was just left.
@@ -66,10 +67,10 @@ def revision_before(view: View, stack: str) -> StackRevision:
         raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
     rows = {row.number: row for row in revisions_of(view, stack)}
     number = view.stacks[stack].revision
-    while number in rows and rows[number].restores:
+    while number in rows and rows[number].restores and not rows[number].only:
         number = rows[number].restores
-    earlier = [row for row in rows.values() if row.number < number]
-    if number in rows and rows[number].origin.id:  # a commit gets a revision even without a change
+    earlier = [row for row in _not_rejected(view, stack) if row.number < number]
+    if number in rows:
         earlier = [row for row in earlier if not is_same_release(row, rows[number])]
     found = last_succeeded(earlier)
     if found is None:
@@ -78,6 +79,54 @@ def revision_before(view: View, stack: str) -> StackRevision:
             hint=f"name one with --to; `meshswarm stack history {stack}` lists them",
         )
     return found
+
+
+def _not_rejected(view: View, stack: str, service: str = "") -> list[StackRevision]:
+    """Return the revisions that no rollback has passed over: none at all, or none of `service`."""
+    rows = revisions_of(view, stack)
+    backs = [row for row in rows if row.restores and (not service or row.only in ("", service))]
+    return [row for row in rows if not any(x.restores < row.number < x.number for x in backs)]
+
+
+def task_in(revision: StackRevision | None, service: str) -> TaskSpec | None:
+    """Return what the service ran in this revision; None if it was not part of it."""
+    specs = revision.spec.services if revision else ()
+    return next((one.task for one in specs if one.name == service), None)
+
+
+def task_before(view: View, service: Service) -> TaskSpec | None:
+    """Return the service's last version that differs from the present one, and has worked."""
+    name, present, kept = service.spec.name, service.spec.task, view.revisions[service.id]
+    last, stack = view.rollouts.get(service.id), service.spec.stack or ""
+    stable = kept.get(last.stable_revision) if last and not last.phase.goes_back else None
+    if stable is not None and stable.task != present:
+        return stable.task
+    rows = _not_rejected(view, stack, name)
+    if rows and task_in(rows[-1], name) == present:
+        others = (row for row in rows if task_in(row, name) not in (None, present))
+        if (good := last_succeeded(others)) is not None:
+            return task_in(good, name)
+    # The service was changed by hand, or has no stack. Its ended tasks tell what has worked.
+    first = min(number for number, one in kept.items() if one.task == present)
+    ran = (
+        (task.created_at_ms, task.revision)
+        for task in view.tasks_of(service.id)
+        if task.revision < first and task.status.state is TaskState.SHUTDOWN
+        if task.status.started_at_ms is not None
+    )
+    return kept[newest[1]].task if stable and (newest := max(ran, default=None)) else None
+
+
+def task_after(view: View, command: RollBackService) -> TaskSpec | None:
+    """Return the tasks to which the command returns; None if the cluster does not keep them."""
+    if (service := view.services.get(command.service_id)) is None:
+        return None
+    if command.revision is None and command.stack_revision:
+        key = stack_revision_key(service.spec.stack or "", command.stack_revision)
+        return task_in(view.stack_revisions.get(key), service.spec.name)
+    rollout = view.rollouts.get(service.id)
+    number = command.revision or (rollout.stable_revision if rollout else 0)
+    return revision.task if (revision := view.revisions[service.id].get(number)) else None
 
 
 def gist_of(revision: StackRevision) -> object:

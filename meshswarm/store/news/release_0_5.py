@@ -3,6 +3,8 @@
 from meshswarm.model import volume_set as sets
 from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
+from meshswarm.model.stack_revision import StackRevision
+from meshswarm.store.commands import RollBackService
 from meshswarm.store.news.news import News
 from meshswarm.store.topics.nodes import ReportSymptoms, SetAilments
 from meshswarm.store.topics.volume_sets import (
@@ -28,4 +30,9 @@ NEWS |= News(
         BeginTakeover: frozenset({"cause", "unheard_ms"}),
         SwitchOwner: frozenset({"keeps_history"}),
     },
+)
+
+
+NEWS |= News(
+    attributes={RollBackService: frozenset({"stack_revision"}), StackRevision: frozenset({"only"})}
 )

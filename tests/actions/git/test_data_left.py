@@ -2,9 +2,9 @@
 
 import pytest
 
-from meshswarm.actions.checks.network_specs import specs_of
-from meshswarm.actions.git.data_left import data_left
+from meshswarm.actions.checks.effect import data_left
 from meshswarm.actions.stacks.folder_volumes import with_kept_folders
+from meshswarm.model.stack import specs_of
 from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.topics.volumes import HoldVolumes

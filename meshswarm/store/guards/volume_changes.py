@@ -4,17 +4,17 @@ An engine cannot change a volume. The node refuses the new task too, but only af
 stopped.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
-from meshswarm.actions.checks.network_warnings import in_words
-from meshswarm.actions.checks.volume_warnings import nodes_with
 from meshswarm.errors import Conflict
+from meshswarm.formats.wording import listed
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount
-from meshswarm.store.lookups.volumes import owner_of
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
 
 HINT = "give the new volume another name, or remove the old one first: `meshswarm help volumes`"
@@ -35,18 +35,21 @@ def refuse_changed_volumes(
     Options that bind the volume to no node would start the task elsewhere, without its data.
     """
     for owner, mount in _changed(view, services, jobs):
-        nodes = in_words(nodes_with(view, str(mount.source), owner))
+        users = _users_of(view, str(mount.source), owner)
+        nodes = listed(sorted({on for ons in users.values() for on in ons}), most=3)
         if is_shared(mount):
             raise Conflict(
                 f"the volume {mount.source} has data on {nodes}, and with its new driver or "
                 f"options {owner} would start without that data",
                 hint=HINT,
             )
-        differences = (_differing(used, mount) for used in _used(view, owner, mount))
+        differences = (
+            _differing(used, mount) for user in users for used in _used(view, user, mount)
+        )
         if keys := min(differences, key=len, default=None):
             raise Conflict(
                 f"the volume {mount.source} exists on {nodes}, and its options cannot change: "
-                f"{owner} has other values for {in_words([f'`{key}`' for key in keys])}",
+                f"{owner} has other values for {listed([f'`{key}`' for key in keys])}",
                 hint=HINT,
             )
 
@@ -74,8 +77,16 @@ def _changed_of(
         is_known = any(
             is_shared(one) if is_shared(mount) else not _differing(one, mount) for one in before
         )
-        if not is_known and nodes_with(view, mount.source, owner):
+        if not is_known and _users_of(view, mount.source, owner):
             yield owner, mount
+
+
+def _users_of(view: View, volume: str, owner: str) -> dict[str, Sequence[str]]:
+    """Return the nodes on which the owner has used the volume, or else those of other services."""
+    if nodes := nodes_with(view, volume, owner):
+        return {owner: nodes}
+    others = {row.service for row in view.held_volumes.values() if volume in places_of(row)}
+    return {name: nodes_with(view, volume, name) for name in sorted(others)}
 
 
 def _used(view: View, owner: str, mount: Mount) -> Iterator[Mount]:
@@ -95,3 +106,11 @@ def _differing(old: Mount, new: Mount) -> list[str]:
     """Return the names of the options that differ. Their values may hold passwords."""
     before, after = old.driver_options, new.driver_options
     return sorted(key for key in {*before, *after} if before.get(key) != after.get(key))
+
+
+def nodes_with(view: View, volume: str, service: str) -> Sequence[str]:
+    """Return the nodes on which the service has used the volume."""
+    rows = (row for row in view.held_volumes.values() if row.service == service)
+    places = (places_of(row).get(name_for(volume, service, row.slot)) for row in rows)
+    found = {node_id for node_id in places if node_id is not None}
+    return sorted(name_of(view, node_id) for node_id in found)

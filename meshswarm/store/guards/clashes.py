@@ -6,15 +6,13 @@ A clash that exists already is not refused, so that such a stack can still be de
 
 from collections.abc import Iterator, Sequence
 
-from meshswarm.actions.checks.network_specs import specs_of
 from meshswarm.errors import Conflict
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.stack import StackSpec
-from meshswarm.network.endpoints import open_ports
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.lookups.owners import Owners, uses_of
-from meshswarm.store.lookups.ports import PortUsers, ports_of
+from meshswarm.store.lookups.ports import PortUsers, open_ports, ports_of
 from meshswarm.store.view import View
 
 MOST_TOLD = 10
