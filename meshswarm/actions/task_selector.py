@@ -92,4 +92,4 @@ def _by_id(view: View, target: str) -> Task:
 
 
 def _not_running(what: str, service: str) -> Conflict:
-    return Conflict(what, hint=f"meshswarm service ps {service}; meshswarm why {service}")
+    return Conflict(what, hint=f"meshswarm ps {service}; meshswarm why {service}")

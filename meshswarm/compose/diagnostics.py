@@ -103,7 +103,7 @@ class Report:
         if self._is_for_run:
             self.fault(line, path, message, file=file)
         else:
-            self._warn(Fault(line, path, f"`meshswarm deploy` refuses this: {message}"), file)
+            self._warn(Fault(line, path, f"`meshswarm up` refuses this: {message}"), file)
 
     def not_in_compose(
         self, line: int, path: str, message: str, *, file: str | None = None

@@ -21,7 +21,7 @@ UNNAMED = f"{FILE}: the stack has no name; type one, or write `name:` in the fil
 _FOLDER = "/(-)"
 """Stands for the project's folder. Its name gives no name for the stack."""
 
-_NO_FILES = "a pasted file has no other files; use `meshswarm deploy` in the project's folder"
+_NO_FILES = "a pasted file has no other files; use `meshswarm up` in the project's folder"
 _UNSET = re.compile(r"(.* is not set); an empty string is used")
 _NO_NAME = "the directory gives no name for the stack"
 

@@ -154,7 +154,7 @@ def _found_above(here: str, read: Read) -> list[str]:
             return found
     raise NotFound(
         f"there is no Compose file in {here}, nor in a folder above it",
-        hint="go to the project's folder, or name the file: meshswarm deploy -f FILE",
+        hint="go to the project's folder, or name the file: meshswarm up -d -f FILE",
     )
 
 

@@ -58,7 +58,7 @@ def stack_name(
     name = normalised(posixpath.basename(project.directory.rstrip("/")))
     if not name:
         report.fault(
-            0, "", "the directory gives no name for the stack: use `meshswarm deploy -p NAME`"
+            0, "", "the directory gives no name for the stack: use `meshswarm up -d -p NAME`"
         )
     return name
 

@@ -364,7 +364,7 @@ def _rollout(before: View, after: View, key: ServiceId, at_ms: int) -> Iterator[
     if new is None or service is None or (old is not None and old.phase is new.phase):
         return
     said = f": {new.message}" if new.message else ""
-    message = f"the rollout of revision {new.revision} is {new.phase.value}{said}"
+    message = f"the rollout is {new.phase.value}{said}"
     yield TimelineEvent(at_ms=at_ms, kind="rollout", service=service.spec.name, message=message)
 
 

@@ -75,7 +75,7 @@ def _replaced(text: str, value_of: Callable[[str], str], *, label: str | None) -
             return "{{"
         if name == LABELS or _LABEL.fullmatch(name):
             if label is None:
-                raise UnknownPlaceholder(f"only `meshswarm deploy` fills in `{found[0]:.80}`")
+                raise UnknownPlaceholder(f"only `meshswarm up` fills in `{found[0]:.80}`")
             return label
         if _OURS.fullmatch(name):
             known = ", ".join([*KNOWN, LABELS])

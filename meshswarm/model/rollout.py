@@ -154,6 +154,13 @@ class Rollout:
         return self.phase.is_active or self.phase.is_paused
 
     @property
+    def cause(self) -> str:
+        """Return the message without the service's own revisions, which people need not know."""
+        return (
+            "a user has asked for it" if self.message.startswith("a user wants") else self.message
+        )
+
+    @property
     def has_failed(self) -> bool:
         """Return whether the rollout is paused for failed tasks or for a lack of progress."""
         failures = (RolloutReason.TASKS_FAILED, RolloutReason.NO_PROGRESS)

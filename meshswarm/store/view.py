@@ -216,7 +216,7 @@ class View:
         if text in self.job_ids:
             return f"{text} is a job: meshswarm job inspect {text}"
         if any(service.spec.stack == text for service in self.services.values()):
-            return f"{text} is a stack: meshswarm stack ps {text}"
+            return f"{text} is a stack: meshswarm ps {text}"
         return meant(text, self.service_ids, "meshswarm service ls")
 
     def job_named(self, name: str) -> Job | None:
@@ -253,7 +253,7 @@ class View:
 
     def find_task(self, text: str) -> Task:
         """Return the task with an id that begins with this text."""
-        return self.tasks[by_prefix(text, self.tasks, "task", "meshswarm service ps SERVICE")]
+        return self.tasks[by_prefix(text, self.tasks, "task", "meshswarm ps SERVICE")]
 
 
 def task_order(task: Task) -> tuple[int, str, int, str]:

@@ -181,7 +181,7 @@ def test_a_node_that_falls_silent_is_named_and_hides_no_other_log(
 def test_a_slot_that_no_task_has_is_said_to_be_none(client: FakeClient, capsys: Capture) -> None:
     assert main(["service", "logs", "shop_web.7"], client.connect) == 5
     assert capsys.readouterr().err == (
-        "error: service shop_web has no task 7\n hint: meshswarm service ps shop_web\n"
+        "error: service shop_web has no task 7\n hint: meshswarm ps shop_web\n"
     )
 
 

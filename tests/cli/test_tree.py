@@ -234,7 +234,7 @@ def test_a_prompt_hangs_no_longer_than_a_second(monkeypatch: pytest.MonkeyPatch)
         ("compose kill", "meshswarm stop SERVICE"),
         ("system prune", "meshswarm prune"),
         ("service exec", "meshswarm exec"),
-        ("service create", "meshswarm deploy FILE"),
+        ("service create", "meshswarm up -d -f FILE"),
         ("swarm", "meshswarm cluster init --help"),
         ("service lst", "meshswarm service --help"),
         ("zebra", "meshswarm --help"),

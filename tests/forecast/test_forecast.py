@@ -260,7 +260,7 @@ def test_only_rollouts_that_have_an_end_before_them_are_told() -> None:
     assert () == summary(RolloutPhase.ROLLED_BACK)
     headline, hint = summary(RolloutPhase.PAUSED)
     assert "is paused" in headline
-    on, back = "`meshswarm service resume web` continues it", "`meshswarm service rollback web`"
+    on, back = "`meshswarm service resume web` continues it", "`meshswarm rollback web`"
     assert hint == f"{on}, {back} reverts it"
     assert "rollback" not in "".join(summary(RolloutPhase.ROLLBACK_PAUSED)[1:])
 

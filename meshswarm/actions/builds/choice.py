@@ -86,7 +86,7 @@ async def chosen_builds(
         tell(
             warning(
                 f"the sources of {image} have changed since it was built for {loaded.spec.name}, "
-                "which keeps the earlier image; `meshswarm deploy --build` builds and runs them"
+                "which keeps the earlier image; `meshswarm up -d --build` builds and runs them"
             )
         )
     return wanted

@@ -139,7 +139,7 @@ def _shared_build(view: View, spec: ServiceSpec, image: Image) -> Iterator[str]:
     if stacks := sorted({one.stack or "" for one in users} - {"", spec.stack or ""}):
         yield (
             f"{spec.name} changes to the {name} that {', '.join(stacks)} runs, since that name "
-            "holds for all stacks; `meshswarm deploy --build` gives this stack its own image"
+            "holds for all stacks; `meshswarm up -d --build` gives this stack its own image"
         )
 
 

@@ -59,7 +59,7 @@ def _find_task(view: View, prefix: str) -> Task:
     try:
         return view.find_task(prefix)
     except NotFound:
-        hint = "meshswarm service ps SERVICE"
+        hint = "meshswarm ps SERVICE"
         return view.last_words[by_prefix(prefix, view.last_words, "task", hint)].task
 
 
@@ -83,7 +83,7 @@ def check_slots(view: View, targets: Sequence[str]) -> None:
         if view.service_named(target) is not None or service is None:
             continue
         if not _tasks_of_slot(view, service, slot):
-            hint = f"meshswarm service ps {name}"
+            hint = f"meshswarm ps {name}"
             raise NotFound(f"service {name} has no task {slot}", hint=hint)
 
 

@@ -196,7 +196,7 @@ async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: T
             return
         view = await client.read(Table.SERVICES, Table.NODES, Table.NETWORKS)
     warn_of_names(view, name, tell=tell)
-    progress = f"`meshswarm stack ps {name}` shows its progress"
+    progress = f"`meshswarm ps {name}` shows its progress"
     tell(info(f"stack {name} accepted; {progress}{stack.revision_note}"))
 
 
@@ -243,7 +243,7 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     spec = stack.spec
     resting = [
         f"{service.spec.name} is paused after its step: {rollout.well} of {service.spec.replicas} "
-        f"tasks have service revision {rollout.revision}; "
+        f"tasks have the new version; "
         f"`meshswarm service resume {service.spec.name}` continues"
         for service in view.services_of(spec.name)
         if (rollout := view.rollouts.get(service.id)) is not None and rollout.phase.is_paused

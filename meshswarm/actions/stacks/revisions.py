@@ -197,7 +197,7 @@ async def add_way_back(client: Client, error: MeshswarmError, stack: str, number
         return
     way = (
         f"to return all services from stack revision {number} to {good.number}: "
-        f"meshswarm stack rollback {stack}"
+        f"meshswarm rollback -p {stack}"
     )
     error.hint = f"{error.hint}; {way}" if error.hint else way
 

@@ -96,10 +96,10 @@ async def plan_rollback(
     view = await client.read(*dict.fromkeys(tables))
     if stack not in view.stacks and (service := view.service_named(stack)) is not None:
         own = service.spec.stack
-        whole = f", or for its whole stack: meshswarm stack rollback {own}" if own else ""
+        whole = f", or for its whole stack: meshswarm rollback -p {own}" if own else ""
         raise NotFound(
             f"there is no stack {stack!r}, but a service of that name",
-            hint=f"meshswarm service rollback {stack}{whole}",
+            hint=f"meshswarm rollback {stack}{whole}",
         )
     left = latest_revision(view, stack)
     if left is None and number_of(view, stack):
@@ -121,7 +121,7 @@ async def plan_rollback(
         tell(
             note(
                 f"{listed(names)} changed after stack revision {latest}; to undo only that: "
-                f"meshswarm stack rollback {stack} --to {latest}"
+                f"meshswarm rollback -p {stack} --to {latest}"
             )
         )
     present = (one.spec for one in view.services_of(stack))

@@ -77,7 +77,7 @@ async def crash_error(
     if (
         task.status.state is not TaskState.REJECTED
     ):  # a rejected task never ran, so it has no output
-        hint = f"meshswarm service logs {first.name}"
+        hint = f"meshswarm logs {first.name}"
         lines = await last_lines(client, task.id, first.name, task.status.message, tell)
     return MeshswarmError(
         _headline(failing),

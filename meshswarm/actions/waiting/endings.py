@@ -25,7 +25,7 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
         rollout = view.rollouts.get(service.id) if service else None
         if service is None or rollout is None or goal.any_revision:
             continue
-        phase, said = rollout.phase, rollout.message
+        phase, said = rollout.phase, rollout.cause
         wanted = goal.specs.get(name, service.spec.task)
         if goal.is_step and is_step_done(rollout):
             continue  # this service is done, and the wait continues for others
@@ -35,11 +35,10 @@ def ending(view: View, goal: Goal) -> MeshswarmError | None:
         if is_as_asked(wanted, service.spec.task) and not went_back:
             continue
         if phase is RolloutPhase.ROLLED_BACK:
-            where = f"{name} was rolled back to service revision {service.revision}"
-            return RolledBack(f"{where}: {said}", hint=_where_to_look(view, name))
+            return RolledBack(f"{name} was rolled back: {said}", hint=_where_to_look(view, name))
         if not phase.goes_back:
             return Conflict(
-                f"somebody else changed {name} meanwhile, to service revision {service.revision}",
+                f"somebody else changed {name} meanwhile",
                 hint=f"meshswarm service inspect {name}",
             )
     return None
@@ -54,7 +53,7 @@ def _paused(view: View, service: Service, rollout: Rollout) -> MeshswarmError:
     way = f"the {'rollback' if goes_back else 'rollout'} of {name}"
     hint = f"meshswarm why {name}; then meshswarm service resume {name}"
     if not goes_back:
-        hint += f", or meshswarm service rollback {name}"
+        hint += f", or meshswarm rollback {name}"
     return MeshswarmError(f"{way} is paused: {rollout.message}", hint=hint)
 
 
@@ -78,5 +77,5 @@ def _where_to_look(view: View, name: str) -> str:
     """Return the command that shows why the revision failed."""
     failed = blamed(view, name)
     if failed is None:
-        return f"meshswarm service ps {name}"
-    return f"meshswarm service logs {slot_name(view, failed)}"
+        return f"meshswarm ps {name}"
+    return f"meshswarm logs {slot_name(view, failed)}"

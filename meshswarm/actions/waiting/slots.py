@@ -116,7 +116,7 @@ class SlotProgress:
             verb = "runs" if self.task.is_live else "ran"
             if self.task.status.state is TaskState.REJECTED:
                 verb = "could not start"
-            state = f"{verb} service revision {self.task.revision}"
+            state = f"{verb} the replaced version"
         times = f" {self.failures} times" if self.failures > 1 else ""
         where = f" on {self.node}" if self.node else ""
         why = f": {self.why}" if self.why else ""
@@ -267,7 +267,7 @@ def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgre
         name=service.spec.name,
         service=service.spec.name,
         state=phase.value.replace("_", " "),
-        why=f"{rollout.well} of {len(slots)} slots have service revision {rollout.revision} "
+        why=f"{rollout.well} of {len(slots)} slots have the wanted version "
         f"and are healthy{failed}{said}",
         is_done=goal.is_step and is_step_done(rollout),
         needs=held.needed if held else "",
@@ -375,7 +375,7 @@ def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> Sl
         service=service.spec.name,
         state=_state(newest) if is_current else OUTDATED,
         node=node_name(view, newest.node_id),
-        why=_why(newest, others) if is_current else f"revision {service.revision} comes later",
+        why=_why(newest, others) if is_current else "its turn comes later",
         is_done=(runs and not is_watched)
         or bool(is_current and not others and has_completed and is_over),
         needs_user=is_current and bool(is_over) and not has_completed,

@@ -135,7 +135,7 @@ class Logs:
         was_refused, feed.is_refused = feed.is_refused, self._reading + len(fresh) > MAX_READERS
         if feed.is_refused and not was_refused:
             limit = f"this manager follows {MAX_READERS} tasks for other pages, which is its limit"
-            feed.add(now_ms(), "", f"{limit}; use `meshswarm service logs`, or wait")
+            feed.add(now_ms(), "", f"{limit}; use `meshswarm logs`, or wait")
         for task in () if feed.is_refused else fresh:
             reading = self._read(feed, task, replica_name(view, task))
             feed.readers[task.id] = group.create_task(reading, name=f"logs of {task.id}")

@@ -55,9 +55,7 @@ _ADMIN = AccessRole.ADMIN
 VERBS: Mapping[str, Verb] = {
     "service-scale": Verb("service scale {service}={replicas}", "{service} scales to {replicas}."),
     "service-restart": Verb("service restart {service}", "{service} restarts."),
-    "service-rollback": Verb(
-        "service rollback {service} --to {to}", "{service} returns to revision {to}."
-    ),
+    "service-rollback": Verb("service rollback {service} --to {to}", "{service} is rolled back."),
     "service-pause": Verb(
         "service pause {service}", "The rollout of {service} is paused.", waits=False
     ),

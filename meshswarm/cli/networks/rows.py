@@ -21,7 +21,7 @@ def networks(view: View) -> Listing:
             Column("MESSAGE", "message", is_note=True),
         ),
         rows=[network_row(view, overlay, name, users.get(name, ())) for name in names],
-        if_empty="no networks yet; `meshswarm deploy FILE` makes those of a Compose file",
+        if_empty="no networks yet; `meshswarm up -d -f FILE` makes those of a Compose file",
     )
 
 

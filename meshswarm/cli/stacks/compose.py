@@ -82,7 +82,7 @@ def config(
     """Print the resolved project, as `docker compose config` does.
 
     Errors in the files end the command with exit code 3. A value that Compose reads, but that
-    `meshswarm deploy` refuses, gives a warning.
+    `meshswarm up` refuses, gives a warning.
 
     Example: `meshswarm compose config`
     """

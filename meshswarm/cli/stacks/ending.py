@@ -55,7 +55,7 @@ def reported(options: Options, loaded: Loaded) -> Iterator[DeployRecorder]:
     except KeyboardInterrupt:
         say(
             "interrupted: the cluster completes the deploy; "
-            f"`meshswarm stack ps {loaded.spec.name}` shows how far"
+            f"`meshswarm ps {loaded.spec.name}` shows how far"
             if record.is_sent
             else f"interrupted: {'no service' if loaded.builds else 'nothing'} was changed"
         )

@@ -104,7 +104,7 @@ def _listing(view: View, stack: str) -> Listing:
         hint = f"meshswarm why {stack}" if stack in view.git_stacks else "meshswarm stack ls"
         raise NotFound(f"there is no stack {stack!r}", hint=hint)
     rows = [revision_row(one) for one in revisions_of(view, stack)]
-    empty = f"stack {stack} has no revisions; its next `meshswarm deploy` makes one"
+    empty = f"stack {stack} has no revisions; its next `meshswarm up` makes one"
     if view.stacks[stack].revision and not rows:
         raise Denied(
             f"this key is limited to other stacks, and cannot read the revisions of {stack}"
@@ -211,7 +211,7 @@ def rollback(
         yes = True
     wait_s = None if detach else timeout
     action = partial(roll_back, plan=plan, with_secrets=yes, wait_s=wait_s)
-    act(options, action, f"meshswarm stack ps {stack}")
+    act(options, action, f"meshswarm ps {stack}")
     if not detach:
         view = ask(options, lambda client: client.read(*TABLES, Table.HTTP_ENTRIES))
         for name, addresses in sorted(addresses_of(view, stack).items()):

@@ -59,6 +59,8 @@ def printing(options: Options) -> Iterator[Tell]:
             case Notice():
                 options.on_notice(event)
             case Accepted(done):
+                if not options.wants_document:  # people count only the revisions of stacks
+                    done = tuple((name, text.partition(" to revision ")[0]) for name, text in done)
                 show(options, effects(done))
             case Progress(slots):
                 report = report or live.enter_context(reporting(options))

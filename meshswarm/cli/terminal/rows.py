@@ -51,7 +51,7 @@ def services(view: View, stack: str | None = None) -> Listing:
             Column("ROLLOUT", "rollout_phase", is_wide=True),
         ),
         rows=[service_row(view, service) for service in chosen],
-        if_empty="no services yet; `meshswarm deploy FILE` starts those of a Compose file",
+        if_empty="no services yet; `meshswarm up -d -f FILE` starts those of a Compose file",
     )
 
 
@@ -271,7 +271,7 @@ def stacks(view: View) -> Listing:
             Column("UPDATED", "updated_at", is_wide=True),
         ),
         rows=[_stack_row(view, name) for name in sorted(view.stacks)],
-        if_empty="no stacks yet; `meshswarm deploy FILE` makes one of a Compose file",
+        if_empty="no stacks yet; `meshswarm up -d -f FILE` makes one of a Compose file",
     )
 
 

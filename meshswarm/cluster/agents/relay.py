@@ -168,5 +168,5 @@ def _task(view: View, request: Request) -> Task:
             raise Invalid(f"a request for {request.method} must name a task")
     task = view.tasks.get(TaskId(task_id))
     if task is None:
-        raise NotFound(f"there is no task {task_id!r}", hint="meshswarm service ps SERVICE")
+        raise NotFound(f"there is no task {task_id!r}", hint="meshswarm ps SERVICE")
     return task

@@ -325,7 +325,7 @@ _SERVICE: _Rows = (
         written(parse_text.age),
         "The age at which `pull_policy: refresh` pulls the image again: 12h, 3d",
     ),
-    _yes("build", image_builds.build, "How `meshswarm deploy --build` builds the image"),
+    _yes("build", image_builds.build, "How `meshswarm up -d --build` builds the image"),
     *_under("build", *BUILD),
     _yes(
         "container_name",

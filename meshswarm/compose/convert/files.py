@@ -249,7 +249,7 @@ def _decrypter(place: Cursor) -> Decrypt | None:
     """Return the function that opens SOPS files. A stack that is only printed needs none."""
     decrypt = place.session.variables.decrypt
     if decrypt is None and place.session.report.is_for_run:
-        place.fault("is encrypted with SOPS; use `meshswarm deploy` in the project's folder")
+        place.fault("is encrypted with SOPS; use `meshswarm up` in the project's folder")
     return decrypt
 
 

@@ -41,17 +41,13 @@ def tell_rollout(view: View, service: Service, slots: Sequence[Slot], now_ms: in
     if rollout is None or rollout.phase is RolloutPhase.COMPLETED:
         yield from _left_over(service, standing, len(slots))
     elif rollout.phase is RolloutPhase.ROLLED_BACK:
-        yield f"it was rolled back to revision {service.revision}: {rollout.message}"
+        yield f"it was rolled back: {rollout.cause}"
         yield from _left_over(service, standing, len(slots))
     else:
         yield _headline(rollout, standing, len(slots))
         if rollout.phase.is_paused:
             name = service.spec.name
-            back = (
-                ""
-                if rollout.phase.goes_back
-                else f", `meshswarm service rollback {name}` reverts it"
-            )
+            back = "" if rollout.phase.goes_back else f", `meshswarm rollback {name}` reverts it"
             yield f"`meshswarm service resume {name}` continues it{back}"
         else:
             yield blocked or _next(state, service, rollout, standing)
@@ -75,7 +71,7 @@ def held_up(state: PassState, service: Service, standing: Standing) -> str:
         against = obstacle(state, service, slot)
         if not against:
             return ""
-    said = f"revision {service.revision} cannot start: {against}"
+    said = f"the new version cannot start: {against}"
     helps = _what_helps(state, service, slots[-1])
     return f"{said}; {helps}" if helps else said
 
@@ -137,22 +133,21 @@ def _left_over(service: Service, standing: Standing, slots: int) -> Iterator[str
     """Yield a sentence about the slots that do not have the current revision yet."""
     if standing.outdated:
         yield (
-            f"{len(standing.outdated)} of {slots} slots still have another revision; "
-            f"they get revision {service.revision} one after the other"
+            f"{len(standing.outdated)} of {slots} slots still have another version; "
+            "they are replaced one after the other"
         )
 
 
 def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
     """Return the rollout's phase, its progress and its own message."""
-    number = rollout.revision
     what = {
-        RolloutPhase.UPDATING: f"revision {number} is being rolled out",
-        RolloutPhase.PAUSED: f"the rollout of revision {number} is paused",
-        RolloutPhase.ROLLING_BACK: f"it is being rolled back to revision {number}",
-        RolloutPhase.ROLLBACK_PAUSED: f"the rollback to revision {number} is paused",
+        RolloutPhase.UPDATING: "a new version is being rolled out",
+        RolloutPhase.PAUSED: "the rollout is paused",
+        RolloutPhase.ROLLING_BACK: "it is being rolled back",
+        RolloutPhase.ROLLBACK_PAUSED: "the rollback is paused",
     }[rollout.phase]
     failed = f", {len(rollout.failed)} failed" if rollout.failed else ""
-    said = f": {rollout.message}" if rollout.message else ""
+    said = f": {rollout.cause}" if rollout.message else ""
     return f"{what}; {len(standing.well)} of {slots} slots are healthy{failed}{said}"
 
 
@@ -189,5 +184,5 @@ def _deadline(state: PassState, service: Service, rollout: Rollout) -> str:
     began_ms = max(rollout.progressed_at_ms, rollout.not_before_ms, held_ms)
     left_ms = policy.progress_deadline_s * 1_000 - (state.now_ms - began_ms)
     goes_back = policy.failure_action is FailureAction.ROLLBACK and not rollout.phase.goes_back
-    then = f"goes back to revision {rollout.stable_revision}" if goes_back else "pauses"
+    then = "goes back" if goes_back else "pauses"
     return f"if no further slot becomes healthy within {span(left_ms)}, it {then}"

@@ -344,7 +344,7 @@ def _completed(rollout: Rollout, slots: int) -> Rollout:
         rollout,
         phase=RolloutPhase.COMPLETED,
         reason=RolloutReason.DONE,
-        message=f"{rollout.well} of {slots} slots have revision {rollout.revision}{failed}",
+        message=f"{rollout.well} of {slots} slots have the wanted version{failed}",
         slots_left=None,
     )
 
@@ -352,7 +352,7 @@ def _completed(rollout: Rollout, slots: int) -> Rollout:
 def _after_step(rollout: Rollout, ahead: int, slots: int) -> Rollout:
     """Return the rollout as it pauses after a step."""
     phase = RolloutPhase.ROLLBACK_PAUSED if rollout.phase.goes_back else RolloutPhase.PAUSED
-    message = f"its step is done: {slots - ahead} of {slots} slots have revision {rollout.revision}"
+    message = f"its step is done: {slots - ahead} of {slots} slots have the wanted version"
     return evolve(rollout, phase=phase, reason=RolloutReason.STEP_DONE, message=message)
 
 
@@ -370,7 +370,7 @@ def _stuck(state: PassState, service: Service, policy: UpdatePolicy, standing: S
     for slot in standing.outdated:
         against = obstacle(state, service, slot)
         if against:
-            return f"{what}: revision {service.revision} finds no node: {against[:MAX_QUOTED]}"
+            return f"{what}: the new version finds no node: {against[:MAX_QUOTED]}"
     return what
 
 

@@ -64,7 +64,7 @@ def test_a_deploy_of_what_keeps_failing_ends_with_1_and_its_last_lines(
             "  - shop_web.1 | starting",
             "  - shop_web.1 | reading settings",
             "  - shop_web.1 | no DATABASE_URL",
-            " hint: meshswarm service logs shop_web.1",
+            " hint: meshswarm logs shop_web.1",
         ]
         assert "runs as the file says" not in "\n".join(said)
 

@@ -118,7 +118,7 @@ def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
     home, web = with_web()
     paused = {"phase": RolloutPhase.PAUSED, "message": "1 task failed"}
     home.roll(web, "web:2", 60, reason=RolloutReason.TASKS_FAILED, **paused)
-    command = "meshswarm service rollback web --to 1"
+    command = "meshswarm rollback web --to 1"
     assert ("failing", "Revision 2 failed", "1 task failed", command) == row(home)
     home.roll(web, "web:2", 60, reason=RolloutReason.BY_HAND, **paused)
     command = "meshswarm service resume web"

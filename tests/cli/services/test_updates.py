@@ -211,7 +211,7 @@ def test_an_update_that_fails_and_is_rolled_back_ends_with_9_and_says_why(
     assert capsys.readouterr().err.splitlines()[-2:] == [
         f"error: {WEB} was rolled back to service revision 1: revision 2 was given up: "
         f"1 of 2 slots failed, more than the 0 allowed: {WEB}.1: it ended with exit code 3",
-        f" hint: meshswarm service logs {WEB}.1",
+        f" hint: meshswarm logs {WEB}.1",
     ]
     assert web(client).spec.task.command == ("sleep", "1000")
 
@@ -419,8 +419,7 @@ def test_scaling_waits_for_no_rollout() -> None:
     ended = ending(view, patient)
     assert isinstance(ended, MeshswarmError)
     assert ended.hint == (
-        f"meshswarm why {WEB}; then meshswarm service resume {WEB}, "
-        f"or meshswarm service rollback {WEB}"
+        f"meshswarm why {WEB}; then meshswarm service resume {WEB}, or meshswarm rollback {WEB}"
     )
     beside = Goal(whole=frozenset({WEB, "shop_late"}), is_step=True)  # another is not there yet
     assert (ending(view, beside), is_reached(progress(view, beside))) == (None, False)

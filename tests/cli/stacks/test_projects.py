@@ -146,7 +146,7 @@ def test_the_runs_of_a_job_are_not_said_to_be_removed(client, folder, capsys):
         (".", "deploy --no-build", 3, "the cluster has no image shop-web"),
         (".", "deploy --no-build --build-on n1", 2, "does not go with --no-build"),
         (".", "deploy --build-on nobody", 5, "nobody"),
-        (".", "deploy", 1, "meshswarm deploy --build-on NODE"),
+        (".", "deploy", 1, "meshswarm up -d --build-on NODE"),
         ("./web", "deploy", 3, "web is not a folder"),
         ("{dockerfile: Live}", "plan", 3, "at: compose.yaml:1, services.web.build"),
         ("{ssh: [default]}", "deploy", 3, "buildx for ssh, which is not installed"),
@@ -181,7 +181,7 @@ def test_config_refuses_what_compose_refuses_and_warns_of_the_rest(client, folde
     assert main(["compose", "config"], client.connect) == 0
     said = capsys.readouterr().err
     assert "the variable TAG is not set" in said
-    assert "`meshswarm deploy` refuses this: must be no, on-failure" in said
+    assert "`meshswarm up` refuses this: must be no, on-failure" in said
 
 
 def test_support_tells_what_an_attribute_means(client, capsys):

@@ -166,7 +166,7 @@ def test_without_the_option_a_failed_deploy_stays(shop):
     assert shop.deploy(2, web="crash") == 1
     shop.rest(2)
     assert shop.outcomes == ["succeeded", "failed"]
-    assert shop.err.endswith("from stack revision 2 to 1: meshswarm stack rollback shop\n")
+    assert shop.err.endswith("from stack revision 2 to 1: meshswarm rollback -p shop\n")
     assert shop.run("stack", "rollback", "shop") == 0, shop.err
     assert "stack shop runs its revision 1 again, now as stack revision 3" in shop.err
     assert shop.version_of("web") == "1"
@@ -226,21 +226,21 @@ def test_a_rollback_says_where_it_goes_and_how_to_undo_only_a_change_by_hand(sho
     assert shop.err.splitlines()[:2] == [
         "rolling shop back from stack revision 2 to 1",
         "note: shop_worker changed after stack revision 2; "
-        "to undo only that: meshswarm stack rollback shop --to 2",
+        "to undo only that: meshswarm rollback -p shop --to 2",
     ]
 
 
 def test_the_name_of_a_service_leads_to_both_rollbacks(shop):
     shop.released(1)
     assert shop.run("stack", "rollback", "shop_web") == 5
-    assert "rollback shop_web, or for its whole stack: meshswarm stack rollback shop\n" in shop.err
+    assert "rollback shop_web, or for its whole stack: meshswarm rollback -p shop\n" in shop.err
 
 
 def test_a_deploy_that_times_out_names_the_way_back(shop):
     shop.released(1)
     shop.client.on_change = lambda view: view
     assert shop.deploy(2, GOES_BACK, "--timeout", "0.2") == 8
-    assert shop.err.endswith("meshswarm stack rollback shop\n")
+    assert shop.err.endswith("meshswarm rollback -p shop\n")
 
 
 def test_a_superseded_deploy_names_the_later_revision(shop):

@@ -355,9 +355,9 @@ def test_a_whole_service_has_no_names_of_broken_slots(
     ("arguments", "said"),
     [
         (["why", "shop_wbe"], " hint: did you mean shop_web? meshswarm service ls\n"),
-        (["why", "shop"], " hint: shop is a stack: meshswarm stack ps shop\n"),
+        (["why", "shop"], " hint: shop is a stack: meshswarm ps shop\n"),
         (["why", "zebra"], " hint: meshswarm service ls\n"),
-        (["service", "logs", "shop"], " hint: shop is a stack: meshswarm stack ps shop\n"),
+        (["service", "logs", "shop"], " hint: shop is a stack: meshswarm ps shop\n"),
         (["exec", "shop_wbe.1", "ls"], " hint: did you mean shop_web? meshswarm service ls\n"),
         (["job", "logs", "shop_web"], " hint: shop_web is a service: meshswarm service inspect"),
         (["node", "ps", "n11"], " hint: did you mean n1? meshswarm node ls\n"),

@@ -102,7 +102,7 @@ def test_every_list_takes_a_filter(
     [
         (
             ["service", "ls"],
-            "no services yet; `meshswarm deploy FILE` starts those of a Compose file",
+            "no services yet; `meshswarm up -d -f FILE` starts those of a Compose file",
         ),
         (["ps"], "no tasks; `meshswarm why SERVICE` says what a service waits for"),
         (["node", "ls", "-f", "name=n9"], "no row passes the filter"),

@@ -28,7 +28,7 @@ def revision_sections(reading: Reading) -> Iterator[Section]:
     view, name = reading.view, reading.name
     kept = revisions_of(view, name)[::-1]
     if not kept:
-        why = "This stack has no revision yet. Its next `meshswarm deploy` makes one."
+        why = "This stack has no revision yet. Its next `meshswarm up` makes one."
         if name in view.git_stacks:
             why = "This stack has no revision yet. Its next good commit makes one."
         if name in view.stacks and view.stacks[name].revision:

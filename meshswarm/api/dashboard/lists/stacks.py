@@ -47,7 +47,7 @@ def stacks_page(reading: Reading) -> ListPage:
             rows[0].tone, ("There is ", Stress("trouble"), f" in {in_words(ill)}."), has
         )
     heads = ("Stack", "Services", "State", "Revision", "Deployed")
-    note = "" if rows else "`meshswarm deploy` makes a stack from a Compose file."
+    note = "" if rows else "`meshswarm up` makes a stack from a Compose file."
     return ListPage([says], [Section("Stacks", heads, rows, note)])
 
 

@@ -206,7 +206,7 @@ def _about_rollout(state: ServiceState, rollout: Rollout, replicas: Sequence[Rep
         why = ""
     change = "rollback" if rollout.phase.goes_back else "update"
     if rollout.phase.is_paused and state.condition is not Condition.CHANGING:
-        return [f"the {change} to revision {rollout.revision} is paused{why and ': '}{why}"]
+        return [f"the {change} is paused{why and ': '}{why}"]
     return [why] if why and (rollout.failed or rollout.phase.is_paused) else []
 
 
@@ -214,7 +214,7 @@ def _answer(view: View, state: ServiceState, replicas: Sequence[Replica]) -> tup
     rollout = view.rollouts.get(state.service.id)
     if state.condition is Condition.CHANGING and rollout and rollout.phase.is_paused:
         change = "rollback" if rollout.phase.goes_back else "update"
-        return (f"The {change} of {state.name} to revision {rollout.revision} is paused.",)
+        return (f"The {change} of {state.name} is paused.",)
     return (state.name, *_predicate(view, state, replicas))
 
 
@@ -226,7 +226,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
         return (f" is {state.detail}.",)
     if rollout is not None and rollout.is_under_way:
         way = "back to" if rollout.phase.goes_back else "to"
-        return (f" is on its way {way} revision {rollout.revision}.",)
+        return (f" is on its way {way} another version.",)
     if state.condition is Condition.CHANGING:
         return (" is changing." if state.serving else " is starting.",)
     if not replicas:

@@ -23,6 +23,7 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.jobs import has_failed
+from meshswarm.store.lookups.stack_revisions import task_before
 from meshswarm.store.view import View
 
 MAX_EVENTS = 10
@@ -176,7 +177,7 @@ def _of_a_service(
         state = evolve(state, condition=condition, since_ms=(min if state.serving else max)(times))
         return _with_cause(view, state, missing[0], rollout, now_ms)
     if troubled:
-        verdict = f"cannot start revision {service.revision}" if rollout else "keeps crashing"
+        verdict = "cannot start its new version" if rollout else "keeps crashing"
         since_ms = min(replica.since_ms for replica in troubled)
         state = evolve(state, condition=Condition.FAILING, verdict=verdict, since_ms=since_ms)
         return _with_cause(view, state, troubled[0], rollout, now_ms)
@@ -230,7 +231,7 @@ def _of_a_rollout(
         return evolve(
             state,
             condition=Condition.FAILING,
-            verdict=f"cannot start revision {rollout.revision}",
+            verdict="cannot start its new version",
             cause=f"Revision {rollout.revision} failed",
             detail=plainly(rollout.message),
             button=way_back(view, state.service) or resume,
@@ -269,19 +270,20 @@ def _of_a_run(
 
 
 def way_back(view: View, service: Service) -> Button | None:
-    """Return the button to the revision from before the last rollout; None if there is none."""
+    """Return the button to the last version that differs and has worked; None if there is none."""
     rollout = view.rollouts.get(service.id)
-    if rollout is None or rollout.phase.goes_back or rollout.stable_revision == service.revision:
+    if rollout is None or rollout.phase.goes_back:
         return None
-    earlier = view.revisions[service.id].get(rollout.stable_revision)
-    if earlier is None:
+    task = task_before(view, service)
+    kept = (one for one in view.revisions[service.id].values() if one.task == task)
+    if (earlier := max(kept, key=lambda one: one.number, default=None)) is None:
         return None
     tag, present = _tag(earlier.task), _tag(service.spec.task)
-    target = tag if tag and tag != present and len(tag) <= 16 else f"revision {earlier.number}"
+    target = tag if tag and tag != present and len(tag) <= 16 else "the last version"
     name, stack = service.spec.name, service.spec.stack
     button = rollback_button(f"Roll back to {target}", name, stack, earlier.number)
     differs = f"What changes: {', '.join(_changes(service.spec.task, earlier.task)) or 'nothing'}."
-    harm = f"This replaces the tasks of revision {service.revision}."
+    harm = "This replaces its tasks."
     harm += " The data in volumes does not go back." if volumes_of(service.spec.task) else ""
     return evolve(button, question=f"Roll {name} back to {target}? {harm} {differs}")
 
@@ -298,8 +300,8 @@ def _changes(old: TaskSpec, new: TaskSpec) -> Iterator[str]:
 
 def resume_button(state: ServiceState, rollout: Rollout) -> Button:
     """Return the button that continues a paused rollout. It asks if a failure caused the pause."""
-    harm = "That revision has failed, and it may replace more replicas that serve."
-    asks = f"Go on with revision {rollout.revision}? {harm}" if rollout.reason in _FAILED else ""
+    harm = "The new version has failed, and it may replace more replicas that serve."
+    asks = f"Go on with the rollout? {harm}" if rollout.reason in _FAILED else ""
     return service_button("resume", "Resume", state.name, state.service.spec.stack, asks)
 
 
@@ -337,4 +339,4 @@ def _tiles(view: View, replica: Replica) -> Iterator[tuple[NodeId, Tile]]:
         elif task is current and (task.is_live or replica.tone is Tone.WARN):
             yield node.id, Tile(task, replica.tone, replica.cause)
         elif task.is_live:
-            yield node.id, Tile(task, Tone.OK, f"revision {task.revision}")
+            yield node.id, Tile(task, Tone.OK, "the replaced version")

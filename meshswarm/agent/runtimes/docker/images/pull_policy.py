@@ -31,7 +31,7 @@ def refusal_of(spec: TaskSpec) -> RuntimeFailure | None:
     if spec.pull_policy == "never":
         why = "its `pull_policy` is never: run `docker pull` or `docker load` on the node"
     elif spec.pull_policy == "build":
-        why = "the Compose file only builds it: run `meshswarm deploy --build`"
+        why = "the Compose file only builds it: run `meshswarm up -d --build`"
     else:
         return None
     return RuntimeFailure(Reason.IMAGE_NOT_FOUND, f"image {image} is not on this node, and {why}")
