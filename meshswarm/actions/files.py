@@ -7,6 +7,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Effects, Tell
+from meshswarm.actions.services.names import in_project
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
@@ -116,7 +117,9 @@ async def find_file(client: Client, kind: FileKind, name: str) -> Config | Secre
     """Return the config or secret with this name. Raises `NotFound`."""
     row = await row_of(client, kind, name)
     if row is None:
-        known = (one.name for one in await client.files(kind))
+        known = [one.name for one in await client.files(kind)]
+        if (full := in_project(name, known)) != name:
+            return await find_file(client, kind, full)
         hint = meant(name, known, f"meshswarm {kind.value} ls")
         raise NotFound(f"there is no {kind.value} {name!r}", hint=hint)
     return row
@@ -153,6 +156,7 @@ async def update_file(
 
 async def remove_files(client: Client, kind: FileKind, names: Sequence[str]) -> Effects:
     """Remove configs or secrets that no service uses."""
+    known = [one.name for one in await client.files(kind)]
     remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
-    outcomes = [await client.propose(remove(name=name)) for name in names]
+    outcomes = [await client.propose(remove(name=in_project(name, known))) for name in names]
     return tuple(effect for outcome in outcomes for effect in outcome.effects)

@@ -5,6 +5,7 @@ from contextlib import aclosing
 
 from meshswarm.actions.backups.running import views_from
 from meshswarm.actions.events import Tell, ignore, info, note
+from meshswarm.actions.services.names import in_project
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
@@ -29,7 +30,7 @@ def planned(
     """Return the restores that bring back the data of this service, volume or stack."""
     backups.find_plan(view)
     rows, target = list[Restore](), view.find_node(node) if node else None
-    groups = restores.groups_of(view, restores.data_named(view, name))
+    groups = restores.groups_of(view, restores.data_named(view, data_name(view, name)))
     saved = [group for group in groups if not all(one.is_excluded for one in group)]
     if not saved:
         raise NotFound(
@@ -42,6 +43,12 @@ def planned(
         if until_ms is None:
             _refuse_shrunk(view, rows[-1], group)
     return rows
+
+
+def data_name(view: View, text: str) -> str:
+    """Return the full name of the service or volume that `text` means in this folder."""
+    stacks = {one.spec.stack or "" for one in view.services.values()}
+    return in_project(text, {*stacks, *view.service_ids, *restores.saved_names(view)})
 
 
 def _refuse_shrunk(view: View, row: Restore, group: Sequence[backups.Data]) -> None:

@@ -1,10 +1,11 @@
-"""Turn the short name of a Compose file, such as `web` or `web.2`, into the full name."""
+"""Turn the short names of a Compose file, such as `web`, `web.2` or `data`, into full names."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from meshswarm.actions.stacks.folder import Folder, find_folder
-from meshswarm.errors import Conflict, NotFound
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.job import Job
+from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View
 
 TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
@@ -22,7 +23,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
     matches nothing is returned as it is, since it may be an id.
 
     :raises Conflict: if several stacks have the name, or the stack runs another folder's project.
-    :raises NotFound: if the name exists only outside the folder's stack.
+    :raises NotFound: if the name exists only outside the folder's stack, or only in its file.
     """
     names = (text, text.rpartition(".")[0])
     if any(name in view.service_ids or name in view.job_ids for name in names):
@@ -30,6 +31,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
     stacks = sorted({stack for name in names for stack in _stacks_with(view, name)})
     by_id = _stacks_by_id(view, text.rpartition(".")[2])
     if not stacks and not by_id:
+        _refuse_undeployed(view, names, folder)
         return text
     candidates = [f"{stack}_{text}" for stack in stacks]
     if (here := folder()) is None:
@@ -40,6 +42,7 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
             )
         return candidates[0] if stacks else text
     if here.stack not in stacks and (stacks or by_id != {here.stack}):
+        _refuse_undeployed(view, names, folder)
         raise NotFound(
             f"this project's stack {here.stack} has no service {text!r}",
             hint=f"other stacks need the full name: {', '.join(candidates) or 'STACK_SERVICE'}",
@@ -51,6 +54,43 @@ def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_
 def find_job(view: View, text: str) -> Job:
     """Return the job that `text` means. Raises like `full_name`."""
     return view.find_job(full_name(view, text))
+
+
+def in_project(text: str, known: Collection[str]) -> str:
+    """Return the full name of a volume, config or secret of this folder's project.
+
+    An exact name wins, and text that matches nothing is returned as it is.
+    """
+    is_short = text not in known and any(name.endswith(f"_{text}") for name in known)
+    here = find_folder() if is_short else None
+    return name if here and (name := f"{here.stack}_{text}") in known else text
+
+
+def volume_name(view: View, text: str) -> str:
+    """Return `in_project` among the volumes that tasks have used, or that have a standby."""
+    held = {name for row in view.held_volumes.values() for name in places_of(row)}
+    return in_project(text, held.union(*(row.volumes for row in view.volume_sets.values())))
+
+
+def _refuse_undeployed(
+    view: View, names: Sequence[str], folder: Callable[[], Folder | None]
+) -> None:
+    """Raise `NotFound` if the project's file has a service of one of these names."""
+    if any(key.startswith(names[0]) for table in (view.services, view.tasks) for key in table):
+        return
+    try:
+        if (here := folder()) is None or here.path is None:
+            return
+        from meshswarm.actions.stacks.project import find_project, load  # slow to import
+
+        loaded = load(find_project())
+    except MeshswarmError:  # the caller reports the unknown name, and `up` the file's faults
+        return
+    known = {*loaded.left_out, *(one.name for one in loaded.spec.services)}
+    for short in (name.removeprefix(f"{here.stack}_") for name in names):
+        if f"{here.stack}_{short}" in known:
+            message = f"{short} is in this project's file, but is not deployed"
+            raise NotFound(message, hint=f"meshswarm up -d {short}")
 
 
 def _stacks_with(view: View, name: str) -> Iterator[str]:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from attrs import Factory, define, evolve
 
 from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warning
+from meshswarm.actions.services.names import volume_name
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.formats import codec
@@ -132,6 +133,7 @@ async def forget(
 ) -> None:
     """Let tasks start without the data that these nodes have in these volumes."""
     view = await client.read(Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS)
+    volumes = [volume_name(view, one) for one in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:
         command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 
 from meshswarm.actions.events import Accepted, Tell, ignore, info, warning
+from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import takeovers
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, wait
@@ -45,7 +46,7 @@ async def move_volume(
 ) -> None:
     """Move the volume to the node `to`. `force` gives the unnamed volumes of its tasks up."""
     view = await client.read(*TABLES)
-    in_set = sets_by_volume(view).get(volume)
+    in_set = sets_by_volume(view).get(volume := volume_name(view, volume))
     if in_set is not None and (source is None or view.find_node(source).id == in_set.owner):
         await takeovers.move(
             client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell
@@ -128,7 +129,10 @@ async def cancel_transfer(
     client: Client, volume: str, source: str | None, force: bool, tell: Tell
 ) -> None:
     """Give up the move or restore of the volume."""
-    view = await client.read(Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
+    view = await client.read(
+        Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS, Table.HELD_VOLUMES
+    )
+    volume = volume_name(view, volume)
     if (in_set := sets_by_volume(view).get(volume)) is not None and in_set.moves_to is not None:
         await takeovers.cancel_move(client, in_set, tell)
         return

@@ -154,9 +154,9 @@ def inspect(ctx: typer.Context, name: Known, output: Output = None) -> None:
     options, kind = options_of(ctx, output), _kind(ctx)
 
     async def work(client: Client) -> Row:
-        rows = [row for row in await client.files(kind) if row.name == name]
-        document = dict(_row(rows[0])) if rows else {}
         present = await find_file(client, kind, name)
+        rows = [row for row in await client.files(kind) if row.name == present.name]
+        document = dict(_row(rows[0])) if rows else {}
         return document | _shown(present)
 
     show_document(options, ask(options, work))

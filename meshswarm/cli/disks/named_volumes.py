@@ -3,6 +3,7 @@
 import time
 from collections.abc import Sequence
 
+from meshswarm.actions.services.names import in_project
 from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding
@@ -64,6 +65,7 @@ async def inspected(
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
     answers.warn(say_notice)
     copies = Copies(view, answers.items)
+    names = [in_project(one, set(copies.names())) for one in names]
     return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
 
 
@@ -80,7 +82,7 @@ async def remove_named(
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, 0)
     answers.warn(say_notice)
     copies, needs, planned = Copies(view, answers.items), Needs(view), []
-    for name in dict.fromkeys(names):
+    for name in dict.fromkeys(in_project(one, set(copies.names())) for one in names):
         refuse_path(name)
         found = _find(view, copies, name, nodes)
         places = [str(node_name(view, copy.node_id)) for copy in found]

@@ -12,6 +12,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
 from meshswarm.cli.terminal.options import Options
 from meshswarm.errors import NotFound
+from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.view import View
 
 SomeServices = Annotated[
@@ -51,7 +52,9 @@ def stack_of(view: View, folder: Folder) -> str:
     """Return the folder's stack, which must exist and must not run another folder's project."""
     if folder.stack not in view.stacks:
         hint = "`meshswarm up -d` deploys a project; `meshswarm ls` lists the stacks"
-        raise NotFound(f"there is no stack {folder.stack!r}", hint=hint)
+        if folder.path is None:
+            raise no_stack(folder.stack, view.stacks)
+        raise NotFound(f"this project's stack {folder.stack} is not deployed", hint=hint)
     folder.is_source(view)
     return folder.stack
 

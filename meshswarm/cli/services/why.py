@@ -1,6 +1,7 @@
 """`meshswarm why`: explain each slot that is missing or unhealthy, and the state of jobs."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
@@ -16,6 +17,7 @@ from meshswarm.cli.terminal.messages import say_notice
 from meshswarm.cli.terminal.options import Format, Output, Stale, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.client import Client
+from meshswarm.control.explain.sick_nodes import why_node
 from meshswarm.control.explain.ways_out import without_ways
 from meshswarm.control.explain.why import Exit, SlotReport, WhyReport
 from meshswarm.control.explain.why import why as explain
@@ -48,9 +50,8 @@ def why(
     service: Annotated[
         str | None,
         typer.Argument(
-            help="The name of a service, a job or a stack that follows git, "
-            "or the beginning of a service's id.",
-            metavar="[SERVICE|JOB]",
+            help="The name of a service, job, stack or node, or the beginning of a service's id.",
+            metavar="[SERVICE|JOB|STACK|NODE]",
             autocompletion=complete_service_or_job,
             show_default="all services of this folder's project",
         ),
@@ -58,7 +59,7 @@ def why(
     stale: Stale = False,
     output: Output = None,
 ) -> None:
-    """Explain why a service does not run as it should.
+    """Explain why a service or node does not run as it should.
 
     The command also says which tasks get traffic, and why others do not.
 
@@ -80,8 +81,11 @@ def why(
         except Unavailable as error:
             error.details += tuple(fenced_sentences(await client.statuses()))
             raise
-        if stack := _git_stack(view, service):
+        if stack := _stack_meant(view, service):
             return [await _of_stack(client, view, stack, options.format)]
+        if service and (node := view.node_named(service)) and not _is_service(view, service):
+            lines = list(why_node(view, node, now_ms()))
+            return [({"node": node.name, "summary": lines}, lines)]
         names = services_in(view, None) if service is None else [_named(view, service)]
         if service is None:
             names += _open_migrations(view, stack_of(view, folder_of()))
@@ -99,14 +103,22 @@ def why(
         print(*texts, sep="\n" if options.format is Format.NAME else "\n\n")
 
 
-def _git_stack(view: View, name: str | None) -> str | None:
-    """Return the stack that follows git, if it is meant and not its services."""
+def _stack_meant(view: View, name: str | None) -> str | None:
+    """Return the stack, if it is meant and not its services."""
     if name is None:
         name = folder_of().stack
         is_other = name in view.stacks
     else:
         is_other = name in view.service_ids or name in view.job_ids
+        if name in view.stacks and name not in view.git_stacks:
+            return None if _is_service(view, name) else name
     return name if name in view.git_stacks and not is_other else None
+
+
+def _is_service(view: View, text: str) -> bool:
+    with suppress(NotFound):  # only another project has such a service
+        return full_name(view, text) in {*view.service_ids, *view.job_ids}
+    return False
 
 
 def _named(view: View, text: str) -> str:
@@ -125,7 +137,7 @@ def _named(view: View, text: str) -> str:
 async def _of_stack(
     client: Client, view: View, stack: str, form: Format
 ) -> tuple[dict[str, object], list[str]]:
-    """Return the explanations of all services of a stack that follows git."""
+    """Return the explanations of all services of a stack."""
     names = [one.spec.name for one in view.services_of(stack) if not one.spec.mode.is_job]
     names += _open_migrations(view, stack)
     found = [await _explained(client, view, name, form) for name in names]

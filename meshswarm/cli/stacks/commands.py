@@ -31,8 +31,8 @@ from meshswarm.cli.terminal.output import Listing
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.question import confirm
 from meshswarm.client import Client
-from meshswarm.errors import NotFound
 from meshswarm.model.task import Task
+from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.view import Table, View
 
 app = typer.Typer(
@@ -109,7 +109,7 @@ def logs(
     async def run(client: Client) -> None:
         view = await client.read(Table.STACKS, Table.SERVICES)
         if stack not in view.stacks:
-            raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+            raise no_stack(stack, view.stacks)
         names = [service.spec.name for service in view.services_of(stack)]
         request = request_of(names, follow, tail, since, until, timestamps, grep)
         await print_logs(client, options, request)

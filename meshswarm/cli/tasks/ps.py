@@ -18,6 +18,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.store.lookups.names import no_stack
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
@@ -97,7 +98,7 @@ def tasks_of_stack(view: View, stack: str) -> list[Task]:
     :raises NotFound: if there is no such stack.
     """
     if stack not in view.stacks:
-        raise NotFound(f"there is no stack {stack!r}", hint="meshswarm stack ls")
+        raise no_stack(stack, view.stacks)
     return [task for task in view.tasks.values() if task.stack == stack]
 
 

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Protocol
 import typer
 
 from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, WaitEnded
-from meshswarm.actions.logs.choice import services_of
 from meshswarm.actions.waiting import wait as waiting
-from meshswarm.actions.waiting.lines import Lines
+from meshswarm.actions.waiting.lines import Lines, services_of
 from meshswarm.actions.waiting.slots import (
     Goal,
     SlotProgress,

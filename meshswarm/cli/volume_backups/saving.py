@@ -8,6 +8,9 @@ from contextlib import aclosing, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
+from attrs import evolve
+
+from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.transfers import tasks_stopped
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.plain_streams import unfiltered
@@ -39,6 +42,7 @@ DRAW_S = 0.2
 async def back_up(client: Client, spec: BackupSpec, path: Path, *, stop: bool) -> int:
     """Make a backup, write it to `path`, and return its size in bytes."""
     view = await client.read(*TABLES)
+    spec = evolve(spec, volume=volume_name(view, spec.volume))
     source = source_of(view, spec, "--node")
     pieces = streamed(client, source.node_id, MAKE, codec.unstructure(source))
     with written(path) as file:

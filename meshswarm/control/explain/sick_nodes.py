@@ -1,8 +1,12 @@
 """Say what ails nodes, what the cluster does about it, and what helps."""
 
+from collections.abc import Iterator
+
+from meshswarm.formats.wording import age, listed
 from meshswarm.model.ailment import AilmentKind
-from meshswarm.model.node import Node
+from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
+from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
 
 _HINTS = {
@@ -37,3 +41,19 @@ def tell_sick_nodes(view: View, service: Service) -> list[str]:
     sick = sick_nodes(view)
     used = {task.node_id for task in view.tasks_of(service.id)} if sick else set()
     return [sick_sentence(node) for node in sick if node.id in used or None in used]
+
+
+def why_node(view: View, node: Node, now_ms: int) -> Iterator[str]:
+    """Yield sentences about the node's state, its tasks, and the data that waits for it."""
+    said = f": {node.message}" if node.message else ""
+    if node.sickness:
+        yield f"{sick_sentence(node)}; on its host, try: {cure_for(node)}"
+    if not node.sickness or node.state is not NodeState.READY:
+        yield f"{node.name} has been {node.state.value} for {age(node.since_ms, now_ms)}{said}"
+    if node.availability is not Availability.ACTIVE:
+        yield f"it takes no new tasks until `meshswarm node activate {node.name}`"
+    live = sorted({task.service_name for task in view.tasks_on(node.id) if task.is_live})
+    yield f"it has tasks of {listed(live, most=10)}" if live else "it has no tasks"
+    held = sorted({name for row in view.held_volumes.values() for name in names_on(row, node.id)})
+    if held:
+        yield f"it has the data in {listed(held, most=10)}"

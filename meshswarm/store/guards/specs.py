@@ -76,9 +76,8 @@ class SpecGuard:
         for wait in spec.depends_on:
             if not self._is_own_service(wait.service):
                 yield f"{spec.name} would delay the removal of {wait.service} by depending on it"
-        for labels in (spec.labels, task.labels):
-            if (stack := labels.get(STACK_LABEL)) and stack not in self._stacks:
-                yield f"a label would put {spec.name} into stack {stack:.80}"
+        labelled = {spec.labels.get(STACK_LABEL), task.labels.get(STACK_LABEL)} - {*self._stacks}
+        yield from (f"a label would put {spec.name} into stack {x:.80}" for x in labelled if x)
         yield from _for_the_engine(spec)
         for use in task.networks:
             yield from self._in_network(spec, use)

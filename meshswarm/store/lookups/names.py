@@ -22,6 +22,11 @@ def meant(text: str, names: Iterable[str], listing: str) -> str:
     return f"did you mean {' or '.join(near)}? {listing}" if near and text else listing
 
 
+def no_stack(name: str, known: Iterable[str]) -> NotFound:
+    """Return the error for an unknown stack."""
+    return NotFound(f"there is no stack {name!r}", hint=meant(name, known, "meshswarm stack ls"))
+
+
 def by_prefix(text: str, table: Map[Id, object], noun: str, hint: str) -> Id:
     """Return the only id that begins with `text`. Raises `Conflict` or `NotFound`."""
     found = sorted(key for key in table if text and key.startswith(text))

@@ -339,4 +339,4 @@ def _tiles(view: View, replica: Replica) -> Iterator[tuple[NodeId, Tile]]:
         elif task is current and (task.is_live or replica.tone is Tone.WARN):
             yield node.id, Tile(task, replica.tone, replica.cause)
         elif task.is_live:
-            yield node.id, Tile(task, Tone.OK, "the replaced version")
+            yield node.id, Tile(task, Tone.OK, "old version")

@@ -40,6 +40,11 @@ def all_data_named(view: View, name: str) -> list[Data]:
     found = [one for one in known if name in one.services or (name in one.slots and one.services)]
     found = found or [one for one in known if one.name == name]
     found = found or [one for one in known if name in {s.stack for s in _specs(view, [one])}]
+    if not found and name in saved_names(view):
+        raise NotFound(
+            f"a backup has the data of {name}, but no service uses that data now",
+            hint="start the service once with `meshswarm up -d`, and then restore it",
+        )
     if not found:
         names = sorted({name for one in known for name in one.services or [one.name]})
         raise NotFound(
@@ -49,6 +54,14 @@ def all_data_named(view: View, name: str) -> list[Data]:
             "restore it",
         )
     return found
+
+
+def saved_names(view: View) -> set[str]:
+    """Return the volumes, paths and services of which a backup has data."""
+    parts = [
+        one for row in view.backups.values() for one in row.parts if one.slots and one.snapshot
+    ]
+    return {one.name for one in parts} | {x.rpartition(".")[0] for one in parts for x in one.slots}
 
 
 def data_named(view: View, name: str) -> list[Data]:
