@@ -19,7 +19,7 @@ from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command, get_param_completion
 
 from meshswarm.cli.contexts.late_option import add_context_option
-from meshswarm.cli.help_groups import write_groups
+from meshswarm.cli.help_groups import OTHER_NAMES, write_groups
 from meshswarm.cli.terminal import complete
 
 if TYPE_CHECKING:
@@ -100,6 +100,8 @@ def _load(name: str, place: str) -> "Command":
     if isinstance(found, typer.Typer):
         app.add_typer(found, name=name)
         group = cast("TyperGroup", get_command(app))
+        for key, command in cast("TyperGroup", group.commands[name]).commands.items():
+            command.hidden |= f"{name} {key}" in OTHER_NAMES
         return cast("Command", group.commands[name])
     app.command(name=name, cls=getattr(sys.modules[module], "COMMAND_CLASS", None))(found)
     return cast("Command", get_command(app))

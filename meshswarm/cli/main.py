@@ -47,7 +47,7 @@ COMMANDS = {
     "pull": "meshswarm.cli.project.up:pull",
     "port": "meshswarm.cli.project.services:port",
     "stats": "meshswarm.cli.tasks.top:top",
-    "status": "meshswarm.cli.cluster.commands:status",
+    "status": "meshswarm.cli.cluster.summary:status",
     "deploy": "meshswarm.cli.stacks.deploy:deploy",
     "plan": "meshswarm.cli.stacks.plan:plan",
     "ps": "meshswarm.cli.tasks.ps:ps",

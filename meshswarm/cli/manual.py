@@ -10,6 +10,8 @@ from typing import Annotated
 import typer
 
 import meshswarm
+from meshswarm.cli.help_groups import write_groups
+from meshswarm.cli.lazy import outlined
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.cli.terminal.output import is_terminal, terminal_width
 from meshswarm.cli.terminal.plain_streams import unfiltered
@@ -113,11 +115,16 @@ def help_(
             help="The name of a page.", metavar="[TOPIC]", show_default="list the pages"
         ),
     ] = None,
+    every: Annotated[bool, typer.Option("--all", "-a", help="List all commands.")] = False,
 ) -> None:
     """Show a page of the manual, or list its pages.
 
     Example: `meshswarm help volumes`
     """
+    if every:
+        write_groups(outlined().commands, formatter := ctx.make_formatter(), is_whole=True)
+        print(formatter.getvalue(), end="")
+        return
     pages = read_pages()
     if topic is None:
         print(_contents(pages))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from typer.main import get_command
 
 from meshswarm.cli.contexts.connection import connect
+from meshswarm.cli.help_groups import OTHER_NAMES
 from meshswarm.cli.main import app
 from meshswarm.cli.stacks.plan import CHANGES
 from meshswarm.cli.terminal.options import Options
@@ -47,7 +48,8 @@ def _sentence(kind: type) -> str:
 def _sections(group: Any, context: "typer.Context") -> Iterator[str]:
     for name in group.commands:
         command = group.commands[name]
-        if command.hidden:
+        path = f"{context.command_path} {name}".partition(" ")[2]
+        if command.hidden and path not in OTHER_NAMES:
             continue
         own = command.make_context(name, [], parent=context, resilient_parsing=True)
         if getattr(command, "commands", None):
@@ -55,6 +57,8 @@ def _sections(group: Any, context: "typer.Context") -> Iterator[str]:
             continue
         yield f"## {own.command_path.partition(' ')[2]}"
         yield ""
+        if path in OTHER_NAMES:
+            yield from (f"`meshswarm {OTHER_NAMES[path]}` does this job too.", "")
         yield _text(command.help)
         yield ""
         yield from _table(command, own)

@@ -62,7 +62,7 @@ def status(ctx: typer.Context, output: Output = None) -> None:
     The exit code is 7 if no manager leads. `-o wide` adds the measurements of each manager (LAG:
     how late its event loop ran) and how much of the log each other manager has.
 
-    Example: `meshswarm cluster status -o json`, `meshswarm status`
+    Example: `meshswarm cluster status -o json`
     """
     options = options_of(ctx, output)
     doubt_managers()

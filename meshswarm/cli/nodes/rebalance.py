@@ -22,7 +22,8 @@ from meshswarm.store.view import View
 def rebalance(
     ctx: typer.Context,
     plan: Annotated[
-        bool, typer.Option("--plan", help="Show which tasks would move, and move none.")
+        bool,
+        typer.Option("--dry-run", "--plan", help="Show which tasks would move, and move none."),
     ] = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
@@ -34,7 +35,7 @@ def rebalance(
     time as a rollout would replace. A service stays as it is while it is being rolled out or is
     unhealthy, or if its strategy packs nodes.
 
-    Example: `meshswarm rebalance --plan`
+    Example: `meshswarm rebalance --dry-run`
     """
     options = options_of(ctx, output)
 

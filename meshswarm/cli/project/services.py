@@ -13,7 +13,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import Project, SomeServices, folder_of, services_in, stack_of
 from meshswarm.cli.services.update import update_command
 from meshswarm.cli.stacks import revisions
-from meshswarm.cli.stacks.revision_options import Yes
+from meshswarm.cli.stacks.revision_options import Message, WithData, Yes
 from meshswarm.cli.terminal.arguments import Service
 from meshswarm.cli.terminal.complete import complete_service
 from meshswarm.cli.terminal.messages import say
@@ -118,23 +118,32 @@ def rollback(
     project: Project = None,
     to: Annotated[
         int | None,
-        typer.Option(metavar="REVISION", min=1, help="The revision of the stack or service."),
+        typer.Option(
+            metavar="REVISION",
+            min=1,
+            help="The stack's revision. With SERVICE: a number from `service inspect`.",
+        ),
     ] = None,
     yes: Yes = False,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    message: Message = "",
+    with_data: WithData = False,
 ) -> None:
-    """Return a project or service to its previous revision.
+    """Return a project or service to its last good release.
 
-    This is short for `stack rollback` and `service rollback`.
+    That is the last release that differs from the present one, and that has worked. A restart is no
+    release. `stack history` lists the revisions.
 
     Example: `meshswarm rollback`, `meshswarm rollback web`
     """
     view = _read(options_of(ctx, output))
     if service is None:
         stack = stack_of(view, folder_of(project))
-        revisions.rollback(ctx, stack, to, yes=yes, detach=detach, timeout=timeout, output=output)
+        revisions.rollback(ctx, stack, to, message, yes, detach, timeout, output, with_data)
+    elif message or with_data:
+        raise typer.BadParameter("--message and --with-data need the whole stack")
     else:
         (name,) = services_in(view, [service], project)
         update_command.rollback(ctx, name, to, detach, timeout, output, yes)

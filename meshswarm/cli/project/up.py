@@ -1,7 +1,6 @@
 """`meshswarm up|build|pull`: deploy a project or some of its services, and get their images."""
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Annotated
 
 import typer
@@ -9,7 +8,6 @@ from attrs import evolve
 
 from meshswarm.actions.events import warn
 from meshswarm.actions.stacks import images
-from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.actions.stacks.selection import part_of, selected
@@ -17,61 +15,77 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.options import request_of
 from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.project.choice import SomeServices
+from meshswarm.cli.registries.options import ResolveImage, WithRegistryAuth
 from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
-from meshswarm.cli.stacks.deploy import Replace
-from meshswarm.cli.stacks.ending import refusals_reported, reported
+from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, carry_out, show_changes
+from meshswarm.cli.stacks.ending import refusals_reported
 from meshswarm.cli.stacks.project import EnvFiles, Files, Name, Profiles
+from meshswarm.cli.stacks.revision_options import RollbackOnFailure
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
+from meshswarm.model.resolve import Resolve
+from meshswarm.raft.messages import Message
 
 EARLIER_LINES = 100
 """How many earlier lines of each task `up` prints before it follows the logs."""
 
 
+NoLogs = Annotated[
+    bool,
+    typer.Option("--detach", "--wait", "-d", help="Return once the services run; show no logs."),
+]
+NoWait = Annotated[bool, typer.Option("--no-wait", help="Return before the services run.")]
+NoDeps = Annotated[
+    bool, typer.Option("--no-deps", help="Leave out the services that these depend on.")
+]
+RemoveOrphans = Annotated[
+    bool,
+    typer.Option(
+        "--remove-orphans",
+        help="Remove the services that are not in the file, or whose profile is not chosen.",
+    ),
+]
+
+
 def up(
     ctx: typer.Context,
     services: SomeServices = None,
-    detach: Annotated[
-        bool,
-        typer.Option(
-            "--detach", "--wait", "-d", help="Return once the services run; show no logs."
-        ),
-    ] = False,
+    detach: NoLogs = False,
     files: Files = None,
     name: Name = None,
     profiles: Profiles = None,
     env_files: EnvFiles = None,
     build: Rebuild = None,
     build_on: BuildOn = None,
-    no_deps: Annotated[
-        bool, typer.Option("--no-deps", help="Leave out the services that these depend on.")
-    ] = False,
-    remove_orphans: Annotated[
-        bool,
-        typer.Option(
-            "--remove-orphans",
-            help="Remove the services that are not in the file, or whose profile is not chosen.",
-        ),
-    ] = False,
+    no_deps: NoDeps = False,
+    remove_orphans: RemoveOrphans = False,
     replace: Replace = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
+    resolve: ResolveImage = Resolve.ALWAYS,
+    with_logins: WithRegistryAuth = False,
+    no_wait: NoWait = False,
+    dry_run: DryRun = False,
+    message: Message = "",
+    rollback_on_failure: RollbackOnFailure = None,
+    no_snapshot: NoSnapshot = False,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
     Stopped and ended services start again. If you name services, only these and their dependencies
-    change. Ctrl-C ends the logs, and the services keep running. `deploy` has further options.
+    change. Ctrl-C ends the logs, and the services keep running. The exit code is 9 if the new
+    version failed and was rolled back.
 
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """
     options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
     if services and (remove_orphans or replace):
         raise typer.BadParameter("--remove-orphans and --replace need the whole project")
-    with refusals_reported(options, is_deploy=True):
+    with refusals_reported(options, is_deploy=not dry_run):
         project = find_project(None, files, name, profiles, env_files)
         loaded, only = _load(options, project, services or (), with_needed=not no_deps)
     choices = Choices(
@@ -82,11 +96,18 @@ def up(
         replace=replace,
         rebuild=rebuild,
         build_on=build_on,
+        resolve=resolve,
+        with_logins=with_logins,
+        message=message,
+        rollback_on_failure=rollback_on_failure,
+        with_snapshots=not no_snapshot,
     )
-    with reported(options, loaded) as tell:
-        ask(options, partial(deploy, loaded=loaded, choices=choices, wait_s=timeout, tell=tell))
+    if dry_run:
+        show_changes(options, loaded, choices)
+        return
+    carry_out(options, loaded, choices, None if no_wait else timeout)
     names = [one.name for one in part_of(loaded.spec, only).services]
-    if names and not detach and options.format in (Format.TABLE, Format.WIDE):
+    if names and not (detach or no_wait) and options.format in (Format.TABLE, Format.WIDE):
         say("following the logs; after Ctrl-C the services keep running")
         request = request_of(names, True, EARLIER_LINES, None, None, False)
         ask(options, lambda client: print_logs(client, options, request))

@@ -108,19 +108,20 @@ def deploy(
         with_snapshots=not no_snapshot,
     )
     if dry_run:
-        _show_changes(options, loaded, choices)
+        show_changes(options, loaded, choices)
     else:
-        _deploy(options, loaded, choices, None if detach else timeout)
+        carry_out(options, loaded, choices, None if detach else timeout)
 
 
-def _deploy(options: Options, loaded: Loaded, choices: Choices, wait_s: float | None) -> None:
+def carry_out(options: Options, loaded: Loaded, choices: Choices, wait_s: float | None) -> None:
+    """Deploy the stack, and print its progress and its end."""
     with reported(options, loaded) as tell:
         ask(
             options, partial(deploy_stack, loaded=loaded, choices=choices, wait_s=wait_s, tell=tell)
         )
 
 
-def _show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
+def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
     """Print what a deploy would change, or for programs the whole stack.
 
     Without a cluster, print what the file describes.

@@ -45,10 +45,11 @@ def plan(
     ] = False,
     output: Output = None,
 ) -> None:
-    """Show what `deploy` would change, and change nothing.
+    """Show what the Compose file would change.
 
     The plan lists the values that differ, the number of tasks that are replaced, and the nodes of
-    new tasks. It warns of services that could not reach each other by name.
+    new tasks. It warns of services that could not reach each other by name. `up` removes services
+    only with `--remove-orphans`.
 
     Example: `meshswarm plan`, `meshswarm plan -f compose.yml -f live.yml --exit-code`
     """

@@ -31,6 +31,13 @@ Yes = Annotated[
         "--yes", "-y", help="Bring back replaced secrets, or earlier data, without asking."
     ),
 ]
+WithData = Annotated[
+    bool,
+    typer.Option(
+        "--with-data",
+        help="Also return volumes with a standby to their state at the end of that revision.",
+    ),
+]
 
 
 def confirm(danger: str) -> None:

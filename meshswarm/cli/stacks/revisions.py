@@ -13,7 +13,7 @@ from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import say_addresses
-from meshswarm.cli.stacks.revision_options import Message, Yes, confirm
+from meshswarm.cli.stacks.revision_options import Message, WithData, Yes, confirm
 from meshswarm.cli.terminal import question
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
@@ -185,13 +185,7 @@ def rollback(
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
-    with_data: Annotated[
-        bool,
-        typer.Option(
-            "--with-data",
-            help="Also return volumes with a standby to their state at the end of that revision.",
-        ),
-    ] = False,
+    with_data: WithData = False,
 ) -> None:
     """Return a whole stack to an earlier revision.
 

@@ -96,7 +96,7 @@ DETACH_HELP = "Return at once. The cluster completes the change on its own."
 
 Detach = Annotated[bool, typer.Option("--detach", "-d", help=DETACH_HELP)]
 
-NoWait = Annotated[bool, typer.Option("--no-wait", "--detach", "-d", help=DETACH_HELP)]
+NoWait = Annotated[bool, typer.Option("--detach", "--no-wait", "-d", help=DETACH_HELP)]
 """`Detach` with a further name, for the commands about nodes."""
 
 

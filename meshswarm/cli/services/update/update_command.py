@@ -82,7 +82,7 @@ def rollback(
             metavar="REVISION",
             min=1,
             help="The service revision to return to. `service inspect` lists the kept revisions.",
-            show_default="the one before the last rollout",
+            show_default="the last that differs and has worked",
         ),
     ] = None,
     detach: Detach = False,

@@ -1,0 +1,92 @@
+"""`meshswarm status`: say in a few lines whether all is well."""
+
+from collections.abc import Iterator, Sequence
+
+import typer
+
+from meshswarm.actions.doctor.data_checks import check_services
+from meshswarm.answers import Answer, leader_of
+from meshswarm.cli.cluster import commands
+from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.options import Format, Output, options_of
+from meshswarm.cli.terminal.output import is_terminal
+from meshswarm.client import Client
+from meshswarm.control.explain.sets import findings
+from meshswarm.control.explain.why import is_down, why
+from meshswarm.errors import Unavailable
+from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.formats.wording import count
+from meshswarm.model.alert import ON_HOLD
+from meshswarm.model.node import Availability, NodeState
+from meshswarm.model.task import TaskState
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.managers import differences
+from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.view import View
+
+MOST_TOLD = 10
+
+
+def status(ctx: typer.Context, output: Output = None) -> None:
+    """Say whether all is well, and what is wrong now.
+
+    With `-o`, and in a pipe, the output is that of `cluster status`. In a pipe, the summary goes to
+    standard error. The exit code is 7 if no manager leads.
+
+    Example: `meshswarm status`
+    """
+    options = options_of(ctx, output)
+    lines = ask(options, _look) if options.format is Format.TABLE else []
+    if lines and is_terminal(options):
+        print(*lines, sep="\n")
+        return
+    for line in lines:
+        say(line)
+    commands.status(ctx, output)
+
+
+async def _look(client: Client) -> list[str]:
+    """Return the summary; nothing without a leader, which `cluster status` explains."""
+    answers = await client.statuses()
+    if leader_of(answers) is None:
+        return []
+    try:
+        return summary(await client.read(), answers, now_ms())
+    except Unavailable:
+        return []
+
+
+def summary(view: View, answers: Sequence[Answer], at_ms: int) -> list[str]:
+    """Return the verdict, a line for each trouble, and the size of the cluster."""
+    found, nodes = list(dict.fromkeys(_troubles(view, answers, at_ms))), view.nodes.values()
+    lines = [f"not all is well: {count(len(found), 'problem')}" if found else "all is well"]
+    lines += (f"  - {text}" for text in found[:MOST_TOLD])
+    ready = sum(node.state is NodeState.READY and not node.sickness for node in nodes)
+    services = sum(not one.spec.mode.is_job for one in view.services.values())
+    lines.append(f"{ready} of {count(len(view.nodes), 'node')} ready, {count(services, 'service')}")
+    return [*lines, "`meshswarm why NAME` explains a service or node"] if found else lines
+
+
+def _troubles(view: View, answers: Sequence[Answer], at_ms: int) -> Iterator[str]:
+    """Yield the alerts, and the troubles that are too young to be one."""
+    alerts = firing(view, max(at_ms, view.clock_ms))
+    yield from (one.message for one in alerts if not one.cause)
+    told = {one.subject for one in alerts if not one.cause}
+    yield from (one.what for one in check_services(view, told))
+    yield from (one.text for one in findings(view, at_ms) if one.is_trouble and not one.alert)
+    for one in (one for one in view.sorted_services() if one.spec.name not in told):
+        is_lasting = not one.spec.mode.is_job and not is_down(view, one)
+        if is_lasting and any(
+            x.state is not TaskState.COMPLETE for x in why(view, one, at_ms).slots
+        ):
+            yield f"not all replicas of {one.spec.name} are well"
+    silent = {one.name for one in answers if one.status is None}
+    for node in (one for one in view.sorted_nodes() if one.name not in told):
+        if node.state is not NodeState.READY and node.availability is not Availability.DRAIN:
+            yield f"{node.name} is {node.state.value}"
+        elif node.name in silent:
+            yield f"manager {node.name} does not answer"
+    yield from (f"the state of manager {name} differs" for _, name, _ in differences(answers))
+    if is_held(view):
+        yield ON_HOLD
