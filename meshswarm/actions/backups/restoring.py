@@ -30,7 +30,7 @@ def planned(
     """Return the restores that bring back the data of this service, volume or stack."""
     backups.find_plan(view)
     rows, target = list[Restore](), view.find_node(node) if node else None
-    groups = restores.groups_of(view, restores.data_named(view, data_name(view, name)))
+    groups = restores.groups_of(view, restores.data_named(view, data_meant(view, name)))
     saved = [group for group in groups if not all(one.is_excluded for one in group)]
     if not saved:
         raise NotFound(
@@ -45,7 +45,7 @@ def planned(
     return rows
 
 
-def data_name(view: View, text: str) -> str:
+def data_meant(view: View, text: str) -> str:
     """Return the full name of the service or volume that `text` means in this folder."""
     stacks = {one.spec.stack or "" for one in view.services.values()}
     return in_project(text, {*stacks, *view.service_ids, *restores.saved_names(view)})

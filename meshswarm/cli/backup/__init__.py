@@ -1,1 +1,1 @@
-"""`meshswarm cluster backup` and `cluster restore`."""
+"""`meshswarm backup`, `cluster backup` and `cluster restore`."""

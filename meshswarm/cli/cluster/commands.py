@@ -9,8 +9,8 @@ import typer
 from meshswarm.answers import Answer, Elected, LogLine, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.calls.status_request import STATUS_S
-from meshswarm.cli.backup.commands import backup
-from meshswarm.cli.backup.restore import restore
+from meshswarm.cli.backup.cluster_backup import backup
+from meshswarm.cli.backup.cluster_restore import restore
 from meshswarm.cli.cluster import join_tokens, lock
 from meshswarm.cli.cluster import status_tables as cluster_status
 from meshswarm.cli.cluster.recover import recover

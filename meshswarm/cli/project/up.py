@@ -20,7 +20,7 @@ from meshswarm.cli.stacks.build_options import BuildOn, Rebuild, rebuild_of
 from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, carry_out, show_changes
 from meshswarm.cli.stacks.ending import refusals_reported
 from meshswarm.cli.stacks.project import EnvFiles, Files, Name, Profiles
-from meshswarm.cli.stacks.revision_options import RollbackOnFailure
+from meshswarm.cli.stacks.revision_options import Message, RollbackOnFailure
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Format, Options, Output, Timeout, options_of
 from meshswarm.cli.terminal.progress import printing
@@ -28,7 +28,6 @@ from meshswarm.compose.convert.profiles import ALL
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
 from meshswarm.model.resolve import Resolve
-from meshswarm.raft.messages import Message
 
 EARLIER_LINES = 100
 """How many earlier lines of each task `up` prints before it follows the logs."""

@@ -17,7 +17,7 @@ from meshswarm.actions.hosts.uninstall import (
     pools_left,
     removal,
 )
-from meshswarm.cli.backup.restore import ORIGIN
+from meshswarm.cli.backup.cluster_restore import ORIGIN
 from meshswarm.cluster.members import first_tokens
 from meshswarm.errors import Invalid
 from meshswarm.node import leave_request, roster_file

@@ -17,8 +17,8 @@ from meshswarm.actions.backups import rebuilding
 from meshswarm.actions.backups.saved_state import saved_state
 from meshswarm.actions.hosts.host import Host
 from meshswarm.actions.hosts.layout import DATA
-from meshswarm.cli.backup.commands import read_with
-from meshswarm.cli.backup.restore import ORIGIN, begin_with, origin_of
+from meshswarm.cli.backup.cluster_backup import read_with
+from meshswarm.cli.backup.cluster_restore import ORIGIN, begin_with, origin_of
 from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.backup.secret import VARIABLE
 from meshswarm.cli.contexts.connection import ask

@@ -6,10 +6,10 @@ import typer
 from attrs import evolve, fields_dict
 
 from meshswarm.actions.backups import enabling, restoring, running
-from meshswarm.actions.backups.restoring import data_name
+from meshswarm.actions.backups.restoring import data_meant
 from meshswarm.actions.events import Tell
 from meshswarm.cli.backup import rows
-from meshswarm.cli.backup.bring_back import STATUS, restore
+from meshswarm.cli.backup.backup_restore import STATUS, restore
 from meshswarm.cli.backup.login import CaCertificate, EnvFile, SshKey, repository_of
 from meshswarm.cli.backup.secret import PassphraseFile
 from meshswarm.cli.contexts.connection import ask
@@ -161,7 +161,7 @@ def ls(
         backups.find_plan(view)
         found = backups.newest_first(view)
         if name is not None:
-            names = {one.name for one in all_data_named(view, data_name(view, name))}
+            names = {one.name for one in all_data_named(view, data_meant(view, name))}
             found = [evolve(b, parts=tuple(p for p in b.parts if p.name in names)) for b in found]
             found = [one for one in found if one.parts]
         return rows.backup_listing(found, wall_clock.now_ms())

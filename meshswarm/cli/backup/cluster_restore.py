@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from meshswarm.actions.hosts.uninstall import state_in
-from meshswarm.cli.backup.commands import opened, read
+from meshswarm.cli.backup.cluster_backup import opened, read
 from meshswarm.cli.backup.secret import KeyFile, PassphraseFile
 from meshswarm.cli.nodes.new_node import Place, add_first_tokens, address_of, place_of, write_first
 from meshswarm.cli.nodes.new_node_options import (

@@ -99,7 +99,7 @@ def restore(
             raise typer.BadParameter("name one service, or use --cluster", param_hint="NAME")
         _restore_data(options, names[0], until_ms, node, yes=yes, detach=detach, timeout=timeout)
         return
-    from meshswarm.cli.backup.rebuild import Rebuilder
+    from meshswarm.cli.backup.backup_restore_cluster import Rebuilder
     from meshswarm.cli.hosts.over_ssh import Choices
     from meshswarm.cli.nodes.new_node import checked_runtimes, place_of
 
