@@ -1,12 +1,13 @@
-"""Run an admin's command on the leader, without a shell, with a message on its standard input."""
+"""Run a program on the leader, without a shell, with a message on its standard input."""
 
 import asyncio
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 
+from meshswarm.errors import MeshswarmError
 from meshswarm.formats.linux_calls import memfd_create
 
 PASSED_ON = ("PATH", "HOME", "LANG", "TZ", "http_proxy", "https_proxy", "no_proxy")
@@ -38,17 +39,55 @@ async def run(
     `output` gets the standard output; a command that prints more than `max_output` bytes fails.
     Errors leave out the words in `hidden`, by default the arguments.
     """
+    variables = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
     try:
-        process = _start(words, body, subprocess.DEVNULL if output is None else subprocess.PIPE)
+        code, errors = await _run(words, body, output, max_output, variables)
     except OSError as error:
         return f"the leader cannot start {words[0]}: {error.strerror}"
+    if output is not None and len(output) > max_output:
+        return f"the command printed more than {max_output} bytes"
+    return _failure(code, errors, words[1:] if hidden is None else hidden)
+
+
+async def output_of(words: Sequence[str], body: bytes, limit_s: float, grace_s: float = 0) -> bytes:
+    """Return the output of one of our own programs. Raises `MeshswarmError` if it fails."""
+    output = bytearray()
+    try:
+        async with asyncio.timeout(limit_s):
+            code, errors = await _run(words, body, output, 16 * KEPT_BYTES, None, grace_s)
+    except TimeoutError:
+        raise MeshswarmError(f"it took longer than {limit_s:g} s") from None
+    except OSError as error:
+        raise MeshswarmError(f"it cannot start: {error.strerror}") from error
+    if code:
+        last = errors.decode(errors="replace").strip().rpartition("\n")[2]
+        raise MeshswarmError(last or f"exit code {code}")
+    return bytes(output)
+
+
+async def _run(
+    words: Sequence[str],
+    body: bytes,
+    output: bytearray | None,
+    max_output: int,
+    variables: Mapping[str, str] | None,
+    grace_s: float = 0,
+) -> tuple[int, bytes]:
+    """Return the exit code, and the end of the standard error.
+
+    Too much output, or cancelling, ends the program's whole group; `grace_s` lets it clean up.
+    """
+    # asyncio's own start would leave the program's children behind if cancelled.
+    process = _start(
+        words, body, subprocess.DEVNULL if output is None else subprocess.PIPE, variables
+    )
     assert process.stderr is not None
     errors = b""
     with process.stderr as pipe, process.stdout or nullcontext() as printed:
         for one in filter(None, (pipe, printed)):
             os.set_blocking(one.fileno(), False)
         try:
-            while process.returncode is None:
+            while process.returncode is None and len(output or b"") <= max_output:
                 await asyncio.sleep(LOOK_S)
                 process.poll()
                 with suppress(BlockingIOError):
@@ -56,20 +95,20 @@ async def run(
                 if printed is not None and output is not None:
                     with suppress(BlockingIOError):
                         output += os.read(printed.fileno(), max_output + 1)
-                    if len(output) > max_output:
-                        return f"the command printed more than {max_output} bytes"
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(process.pid, signal.SIGKILL)
-                with suppress(subprocess.TimeoutExpired):  # it hangs in the kernel
-                    await asyncio.to_thread(process.wait, KILL_S)
-    return _failure(process.returncode, errors, words[1:] if hidden is None else hidden)
+            for number, wait_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, KILL_S)):
+                if wait_s and process.returncode is None:
+                    with suppress(ProcessLookupError, PermissionError):
+                        os.killpg(process.pid, number)
+                    with suppress(subprocess.TimeoutExpired):  # it hangs, perhaps in the kernel
+                        await asyncio.to_thread(process.wait, wait_s)
+    return -signal.SIGKILL if process.returncode is None else process.returncode, errors
 
 
-def _start(words: Sequence[str], body: bytes, stdout: int) -> "subprocess.Popen[bytes]":
-    """Start the command. asyncio's own start would leave its children behind if cancelled."""
-    with open(memfd_create("alert"), "w+b") as message:
+def _start(
+    words: Sequence[str], body: bytes, stdout: int, variables: Mapping[str, str] | None
+) -> "subprocess.Popen[bytes]":
+    with open(memfd_create("input"), "w+b") as message:
         message.write(body)
         message.seek(0)
         return subprocess.Popen(
@@ -77,8 +116,8 @@ def _start(words: Sequence[str], body: bytes, stdout: int) -> "subprocess.Popen[
             stdin=message,
             stdout=stdout,
             stderr=subprocess.PIPE,
-            cwd="/",
-            env={name: os.environ[name] for name in PASSED_ON if name in os.environ},
+            cwd=None if variables is None else "/",
+            env=variables,
             start_new_session=True,
         )
 

@@ -1,15 +1,12 @@
 """Run `acme_program`. In its own process it costs a manager neither memory nor time."""
 
-import asyncio
-import os
-import signal
 import sys
-from asyncio.subprocess import PIPE
 from collections.abc import Mapping
-from contextlib import suppress
 
 from attrs import field, frozen
 
+from meshswarm.cluster.outbound.command import output_of
+from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.model.entry import EntrySettings
 
@@ -49,28 +46,7 @@ async def carry_out(order: Order) -> Result:
     """Carry out an order. Every failure is a result."""
     command = (sys.executable, "-P", "-m", "meshswarm.features.entry.leader.acme_program")
     try:
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=True
-        )
-    except OSError as error:
-        return Result(error=f"the leader cannot start the order: {error}")
-    try:
-        async with asyncio.timeout(ORDER_S):
-            output, errors = await process.communicate(codec.encode(order))
-    except TimeoutError:
-        return Result(error=f"the order took longer than {ORDER_S:g} s")
-    finally:
-        await _end(process)
-    if process.returncode:
-        last = errors.decode(errors="replace").strip().rpartition("\n")[2]
-        return Result(error=f"the order failed with exit code {process.returncode}: {last}")
+        output = await output_of(command, codec.encode(order), ORDER_S, CLEAN_UP_S)
+    except MeshswarmError as error:
+        return Result(error=f"the order failed: {error.message}")
     return codec.decode(output, Result)
-
-
-async def _end(process: asyncio.subprocess.Process) -> None:
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        if process.returncode is None:
-            with suppress(ProcessLookupError, TimeoutError):
-                os.killpg(process.pid, number)
-                async with asyncio.timeout(CLEAN_UP_S):
-                    await process.wait()
