@@ -34,6 +34,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, Task, TaskState
 from meshswarm.network.traffic_report import endpoint_reports
 from meshswarm.raft.quorum import majority_of
+from meshswarm.reports.wording import node_name
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
 
@@ -270,7 +271,7 @@ class _Model:
             name=service.spec.name,
             wanted=len(meter.serving) if service.spec.mode.is_job else meter.wanted,
             serving=len(meter.serving),
-            places={_slot(view, task): _node_name(view, task.node_id) for task in serving},
+            places={_slot(view, task): node_name(view, task.node_id) for task in serving},
             meter=meter,
         )
 
@@ -391,9 +392,4 @@ def _numbered(slot: str) -> tuple[str, int, str]:
 
 
 def _slot(view: View, task: Task) -> str:
-    return f"{task.service_name}.{task.slot or _node_name(view, task.node_id)}"
-
-
-def _node_name(view: View, node_id: NodeId | None) -> str | None:
-    node = view.nodes.get(node_id) if node_id is not None else None
-    return node.name if node is not None else node_id
+    return f"{task.service_name}.{task.slot or node_name(view, task.node_id)}"

@@ -255,7 +255,8 @@ def _addresses_among(texts: Sequence[str]) -> tuple[str, ...]:
     return tuple(filter(_is_address, texts))[:MAX_NAME_SERVERS]
 
 
-def _is_address(text: str) -> bool:
+def is_address(text: str) -> bool:
+    """Return whether the text is an IP address."""
     try:
         ip_address(text)
     except ValueError:

@@ -1,6 +1,7 @@
 """List all commands, each with its handler and the sentence that describes it in `cluster log`.
 
-To add a command, write its class in `commands`, add it to `Simple` there, and add a row here.
+To add a command, write its class in a module of `topics`, add it to the union there, and add a row
+here.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -44,6 +45,7 @@ from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.git import sources
 from meshswarm.store.handlers.standby import takeovers, volume_sets
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import autoscale as autoscale_commands
 from meshswarm.store.topics import backups as backup_commands
@@ -68,9 +70,6 @@ from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
-
-Effects = tuple[tuple[str, str], ...]
-"""Pairs of an object's name and what happened to it."""
 
 Result = Effects | MeshswarmError
 """The effects of a command, or the error with which it was refused."""

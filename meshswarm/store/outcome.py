@@ -13,6 +13,9 @@ from meshswarm.ids import ClientId, Index
 
 _FOUR_ITEMS = codec.array_head(4)
 
+Effects = tuple[tuple[str, str], ...]
+"""Pairs of an object's name and what happened to it."""
+
 
 @frozen(kw_only=True)
 class Refusal:

@@ -205,9 +205,7 @@ class Transaction:
 
     def put_stack(self, stack: Stack) -> None:
         """Write a stack."""
-        stack = evolve(stack, version=self._version(stack.version))
-        self._set(stacks=self.view.stacks.set(stack.name, stack))
-        self._touched.append((Table.STACKS, stack.name))
+        self.put_row(Table.STACKS, stack.name, stack)
 
     def drop_stack(self, name: str) -> None:
         """Delete a stack's row, if it is there, and its revisions."""
@@ -226,23 +224,15 @@ class Transaction:
 
     def drop_config(self, name: str) -> None:
         """Delete a config's row, if it is there."""
-        if name not in self.view.configs:
-            return
-        self._set(configs=self.view.configs.delete(name))
-        self._touched.append((Table.CONFIGS, name))
+        self.drop_row(Table.CONFIGS, name)
 
     def put_secret(self, secret: Secret) -> None:
         """Write a secret."""
-        secret = evolve(secret, version=self._version(secret.version))
-        self._set(secrets=self.view.secrets.set(secret.name, secret))
-        self._touched.append((Table.SECRETS, secret.name))
+        self.put_row(Table.SECRETS, secret.name, secret)
 
     def drop_secret(self, name: str) -> None:
         """Delete a secret's row, if it is there."""
-        if name not in self.view.secrets:
-            return
-        self._set(secrets=self.view.secrets.delete(name))
-        self._touched.append((Table.SECRETS, name))
+        self.drop_row(Table.SECRETS, name)
 
     def put_kept_file(self, kept: KeptFile) -> None:
         """Keep content that its config or secret no longer has. Its version is that of the old
@@ -252,36 +242,23 @@ class Transaction:
 
     def drop_kept_file(self, key: str) -> None:
         """Delete kept content, if it exists."""
-        if key not in self.view.kept_files:
-            return
-        self._set(kept_files=self.view.kept_files.delete(key))
-        self._touched.append((Table.KEPT_FILES, key))
+        self.drop_row(Table.KEPT_FILES, key)
 
     def put_secrets_key(self, row: SecretsKey) -> None:
         """Write the key of secrets."""
-        row = evolve(row, version=self._version(row.version))
-        self._set(secrets_keys=self.view.secrets_keys.set(row.id, row))
-        self._touched.append((Table.SECRETS_KEYS, row.id))
+        self.put_row(Table.SECRETS_KEYS, row.id, row)
 
     def drop_secrets_key(self, key_id: str) -> None:
         """Delete the key's row, if it is there."""
-        if key_id not in self.view.secrets_keys:
-            return
-        self._set(secrets_keys=self.view.secrets_keys.delete(key_id))
-        self._touched.append((Table.SECRETS_KEYS, key_id))
+        self.drop_row(Table.SECRETS_KEYS, key_id)
 
     def put_rollout(self, rollout: Rollout) -> None:
         """Write a service's rollout."""
-        rollout = evolve(rollout, version=self._version(rollout.version))
-        self._set(rollouts=self.view.rollouts.set(rollout.service_id, rollout))
-        self._touched.append((Table.ROLLOUTS, rollout.service_id))
+        self.put_row(Table.ROLLOUTS, rollout.service_id, rollout)
 
     def drop_rollout(self, service_id: ServiceId) -> None:
         """Delete a service's rollout, if it is there."""
-        if service_id not in self.view.rollouts:
-            return
-        self._set(rollouts=self.view.rollouts.delete(service_id))
-        self._touched.append((Table.ROLLOUTS, service_id))
+        self.drop_row(Table.ROLLOUTS, service_id)
 
     def put_run(self, run: Run) -> None:
         """Write a job's run."""
@@ -323,7 +300,9 @@ class Transaction:
         )
         self._touched.append((Table.JOBS, job_id))
 
-    def put_row(self, table: Table, key: str, row: PlainRow) -> None:
+    def put_row(
+        self, table: Table, key: str, row: PlainRow | Stack | Secret | SecretsKey | Rollout
+    ) -> None:
         """Write a row of a table without indexes."""
         row = evolve(row, version=self._version(row.version))
         if isinstance(row, StackRevision):

@@ -22,7 +22,7 @@ class Replicas(NamedTuple):
 def replicas_of(view: View, service: Service, tasks: Iterable[Task]) -> Replicas:
     """Return the counts of the service with these tasks."""
     live = [task for task in tasks if task.is_live]
-    running = [t for t in live if t.status.state is TaskState.RUNNING and not _is_cut_off(view, t)]
+    running = [t for t in live if t.status.state is TaskState.RUNNING and not is_cut_off(view, t)]
     desired, run = service.spec.replicas, view.runs.get(service.id)
     if service.spec.mode.is_global:
         nodes = {task.node_id for task in live}
@@ -30,6 +30,7 @@ def replicas_of(view: View, service: Service, tasks: Iterable[Task]) -> Replicas
     return Replicas(desired, len(running), sum(task.is_healthy for task in running))
 
 
-def _is_cut_off(view: View, task: Task) -> bool:
+def is_cut_off(view: View, task: Task) -> bool:
+    """Return whether the node of the task is down."""
     node = view.nodes.get(task.node_id) if task.node_id else None
     return node is not None and node.state is NodeState.DOWN

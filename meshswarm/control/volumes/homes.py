@@ -29,7 +29,7 @@ from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.set_prospects import prospect_of
 from meshswarm.store.lookups.volume_sets import set_among, sets_by_volume
-from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
+from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import owner_of, places_of, slot_of
 from meshswarm.store.view import View
 
@@ -280,7 +280,7 @@ def why_not_home(
             way_out = _way_out(view, (lost[0][0],), lost[0][1])
         return f"no node has all of its volumes: {places}{way_out}"
     against: list[str] = []
-    for node_id in sorted(home.nodes, key=lambda one: _name(view, one)):
+    for node_id in sorted(home.nodes, key=lambda one: name_of(view, one)):
         node = view.nodes.get(node_id)
         found: Refusal | str | None = "has left the cluster"
         if node is not None:
@@ -289,7 +289,7 @@ def why_not_home(
             found = "still stops the removed service of that name"
         if found is None:
             return ""
-        against.append(f"{_name(view, node_id)}, which {found}")
+        against.append(f"{name_of(view, node_id)}, which {found}")
     volumes = tuple(volume for volume, _ in home.places)
     where = "; and on ".join(against[:MOST_NODES])
     if not volumes:
@@ -315,7 +315,7 @@ def waits_there(view: View, task: Task) -> str:
     if row is not None and (_is_closed(view, task.node_id) or is_lost(view, task.node_id)):
         return f"{said}; {prospect_of(view, row)}"
     if _is_closed(view, task.node_id):
-        name = _name(view, task.node_id)
+        name = name_of(view, task.node_id)
         move = move_advice(view, volumes, name)
         keep = f"to keep it there: meshswarm node activate {name}"
         return f"{said}; {keep}; to move it: {move}" if move else f"{said}; {keep}"
@@ -352,7 +352,7 @@ def _way_out(view: View, volumes: Sequence[str], nodes: Iterable[NodeId]) -> str
     Data is given up only for nodes that are lost. A node that takes no new tasks still has it.
     """
     nodes = sorted(nodes)
-    closed = [_name(view, one) for one in nodes if _is_closed(view, one)]
+    closed = [name_of(view, one) for one in nodes if _is_closed(view, one)]
     if closed:
         return f"; to start it there: meshswarm node activate {' '.join(closed)}"
     if all(is_lost(view, one) for one in nodes):
@@ -370,14 +370,9 @@ def _is_closed(view: View, node_id: NodeId) -> bool:
 
 def forget_command(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
     """Return the command with which a user gives up these volumes on these lost nodes."""
-    options = [f"--node {_name(view, one)}" for one in sorted(nodes)]
+    options = [f"--node {name_of(view, one)}" for one in sorted(nodes)]
     return f"meshswarm volume forget {' '.join([*map(shlex.quote, sorted(volumes)), *options])}"
 
 
 def _names(view: View, nodes: Iterable[NodeId]) -> str:
-    return ", ".join(sorted(_name(view, one) for one in nodes))
-
-
-def _name(view: View, node_id: NodeId) -> str:
-    node = view.nodes.get(node_id)
-    return node_id if node is None else node.name
+    return ", ".join(sorted(name_of(view, one) for one in nodes))

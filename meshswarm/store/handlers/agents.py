@@ -10,11 +10,10 @@ from meshswarm.model.node import MAX_EVENTS, SHUTTING_DOWN, Node, NodeEvent, Nod
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.lookups.restored import inherited_labels
+from meshswarm.store.outcome import Effects
 from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown, ReportSymptoms
 from meshswarm.store.transaction import Transaction
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_NODES = 10_000
 """How many nodes the cluster may have. Further nodes are refused."""

@@ -12,6 +12,7 @@ from meshswarm.errors import Invalid, NotFound
 from meshswarm.ids import digest_id
 from meshswarm.model.alert import RECEIVER_NAME, AlertChange, Notification, Receiver
 from meshswarm.store.lookups.alerts import queue_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.alerts import (
     ChangeAlerts,
     CheckReceiver,
@@ -21,8 +22,6 @@ from meshswarm.store.topics.alerts import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_RECEIVERS = 20
 

@@ -30,11 +30,10 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     restores_under_way,
 )
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import backups as commands
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_BACKUPS = 1_000
 """How many backups the cluster lists. Beyond that it forgets the oldest, and deletes nothing."""

@@ -9,9 +9,8 @@ from meshswarm.model.config import Config
 from meshswarm.model.file import FileKind
 from meshswarm.store.commands import PutConfig
 from meshswarm.store.handlers import files
+from meshswarm.store.outcome import Effects
 from meshswarm.store.transaction import Transaction
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_CONFIGS = 100_000
 """How many configs the cluster may have. Further ones are refused."""

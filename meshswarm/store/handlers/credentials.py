@@ -13,11 +13,10 @@ from meshswarm.model.credential import (
     credential_id,
 )
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential, StartSession
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_OF_A_KIND = 100
 """How many tokens, certificates, links or sessions one client can have."""

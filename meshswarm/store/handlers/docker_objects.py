@@ -9,11 +9,10 @@ from meshswarm.model.service import Service
 from meshswarm.store.commands import PutService, RestartService, ResumeRollout, RollBackService
 from meshswarm.store.handlers import cron_services, rollouts
 from meshswarm.store.handlers import services as users
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService, RemoveNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_DECLARED_NETWORKS = 2_000
 """How many networks `docker network create` may make."""

@@ -9,12 +9,11 @@ from meshswarm.store.commands import UpdateNode
 from meshswarm.store.handlers import files, members
 from meshswarm.store.handlers import services as users
 from meshswarm.store.lookups.docker_swarm import count_nodes, swarm_of, wanted_role
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.docker_swarm import LeaveDockerSwarm, PostNode, PutDockerSwarm
 from meshswarm.store.topics.members import SetMemberRole
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_SETTINGS_CHARACTERS = 100_000
 """The size of a swarm's settings, and of a node's name and labels."""

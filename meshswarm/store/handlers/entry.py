@@ -4,6 +4,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.model.entry import ENTRY, HttpEntry
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.entry import (
     ConfigureEntry,
     ForgetCertificate,
@@ -14,8 +15,6 @@ from meshswarm.store.topics.entry import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_CERTIFICATES = 1_000
 """How many certificates the cluster may have. Further ones are not ordered."""

@@ -19,11 +19,10 @@ from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.store.commands import PutSecret, PutSecretsKey, RemoveConfig, RemoveSecret
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.docker_objects import ReleaseFile
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View, revision_key
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_SECRETS = 10_000
 """How many secrets the cluster may have. Further ones are refused."""

@@ -18,11 +18,10 @@ from meshswarm.model.image import (
 from meshswarm.model.volume import MountKind
 from meshswarm.store.lookups.images import mounts_of, pinned_digests, users_of
 from meshswarm.store.lookups.volumes import places_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_IMAGES = 1_000
 """How many images the cluster may have. Further pushes are refused."""

@@ -13,12 +13,11 @@ from meshswarm.model.job import FireVerdict, Job, JobSpec, Run, Trigger
 from meshswarm.model.service import Service
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.handlers import files
+from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import put_revision
 from meshswarm.store.topics.jobs import DecideFire, ForgetRun, PauseJob, PlanFire, ResumeJob, RunJob
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_JOBS = 10_000
 """How many jobs the cluster may have. Further ones are refused."""

@@ -2,11 +2,10 @@
 
 from meshswarm.errors import Conflict
 from meshswarm.model.cluster_lock import ClusterLock
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.locks import LockCluster, UnlockCluster
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 
 def lock_cluster(transaction: Transaction, command: LockCluster) -> Effects:

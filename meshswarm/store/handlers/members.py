@@ -11,6 +11,7 @@ from meshswarm.model.member import JoinToken, Member, MemberRole
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.store.handlers.nodes import refuse_live_volumes, remove_node
 from meshswarm.store.lookups.pools import holder_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.members import (
     FinishRemoval,
     ImportMembers,
@@ -25,8 +26,6 @@ from meshswarm.store.topics.members import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_MEMBERS = 30_000
 """How many keys the cluster remembers, including those that were removed."""

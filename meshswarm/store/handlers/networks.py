@@ -11,12 +11,11 @@ from meshswarm.ids import TaskId
 from meshswarm.model import addresses
 from meshswarm.model.network import Network
 from meshswarm.model.task import Task
+from meshswarm.store.outcome import Effects
 from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 
 def number_node(transaction: Transaction, command: NumberNode) -> Effects:

@@ -8,12 +8,11 @@ from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRo
 from meshswarm.store.handlers.volumes import forget_node_volumes
 from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.set_prospects import sets_keeping
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_MESSAGE = 300
 """The longest message of an event, in characters. Longer ones are cut."""

@@ -20,11 +20,10 @@ from meshswarm.store.commands import (
     SetNodeState,
 )
 from meshswarm.store.handlers.networks import Addressing
+from meshswarm.store.outcome import Effects
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
-
-Effects = tuple[tuple[str, str], ...]
 
 C = TypeVar("C")
 

@@ -22,12 +22,11 @@ from meshswarm.model.node_pool import (
 )
 from meshswarm.store.handlers.members import expel_worker, put_join_token
 from meshswarm.store.lookups.pools import why_kept
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.members import PutJoinToken
 from meshswarm.store.topics.pools import PutPool, PutPoolToken, RemovePool, StepPool
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_POOLS = 20
 

@@ -4,11 +4,10 @@ from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.registry import host_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_LOGINS = 100
 """For how many registries the cluster may have a login."""

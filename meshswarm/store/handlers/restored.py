@@ -12,12 +12,11 @@ from meshswarm.store.handlers.git.sources import pause_source
 from meshswarm.store.handlers.members import import_members
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.restored import GONE as GONE
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.git import PauseSource
 from meshswarm.store.topics.members import BeginAnew, ImportMembers
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
-
-Effects = tuple[tuple[str, str], ...]
 
 NAME_CHARACTERS_MAX = 63
 

@@ -20,12 +20,11 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.handlers import runs
 from meshswarm.store.handlers.files import is_reload, missing
+from meshswarm.store.outcome import Effects
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.revisions import put_revision
 from meshswarm.store.task_rows import altered
 from meshswarm.store.transaction import Transaction
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_MESSAGE = 1_000
 """The longest message of a rollout, in characters. Longer ones are cut."""
@@ -115,7 +114,7 @@ def _give_tasks(
 def restart_service(transaction: Transaction, command: RestartService) -> Effects:
     """Start to replace all tasks by equal ones, under a new revision number. A job starts another
     run."""
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     before = transaction.view.services
     _restart(transaction, service)
     return ((service.spec.name, "restarted"), *restart_dependents(transaction, before))
@@ -187,7 +186,7 @@ def resume_rollout(transaction: Transaction, command: ResumeRollout) -> Effects:
 
 def roll_back_service(transaction: Transaction, command: RollBackService) -> Effects:
     """Make exactly this earlier revision current again."""
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     if service.spec.mode.is_job:
         raise Invalid(
             f"{service.spec.name} is a job: its runs are not rolled back",
@@ -261,7 +260,7 @@ def set_rollout(transaction: Transaction, command: SetRollout) -> Effects:
 def revert_service(transaction: Transaction, command: RevertService) -> Effects:
     """Return to the stable revision, which is the failure action that the user chose."""
     rollout = _edition(transaction, command.service_id, command.edition)
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     if rollout.stable_revision == service.revision or rollout.phase.goes_back:
         raise Conflict(f"service {service.spec.name} has nothing to go back to")
     message = command.message[:MAX_MESSAGE]
@@ -366,7 +365,7 @@ def _edition(transaction: Transaction, service_id: ServiceId, edition: int) -> R
 
 
 def _under_way(transaction: Transaction, service_id: ServiceId) -> tuple[Service, Rollout]:
-    service = _service(transaction, service_id)
+    service = service_with(transaction, service_id)
     rollout = transaction.view.rollouts.get(service_id)
     if rollout is None or not rollout.is_under_way:
         raise Invalid(
@@ -376,7 +375,8 @@ def _under_way(transaction: Transaction, service_id: ServiceId) -> tuple[Service
     return service, rollout
 
 
-def _service(transaction: Transaction, service_id: ServiceId) -> Service:
+def service_with(transaction: Transaction, service_id: ServiceId) -> Service:
+    """Return the service with this id. Raises `NotFound`."""
     service = transaction.view.services.get(service_id)
     if service is None:
         raise NotFound(f"there is no service {service_id!r}", hint="meshswarm service ls")

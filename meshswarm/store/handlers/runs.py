@@ -7,11 +7,10 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import ServiceId
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import put_revision
 from meshswarm.store.topics.jobs import CancelRun, SetRun
 from meshswarm.store.transaction import Transaction
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_MESSAGE = 1_000
 """The longest message of a run, in characters. Longer ones are cut."""

@@ -19,15 +19,14 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.dependency_cycles import refuse_circle
 from meshswarm.store.handlers import autoscale, cron_services, files, jobs, runs
-from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out
+from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out, service_with
 from meshswarm.store.lookups.docker_swarm import swarm_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.revisions import note_dependencies, put_revision
 from meshswarm.store.task_rows import altered
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_SERVICES = 10_000
 """How many services the cluster may have. Further ones are refused."""
@@ -112,7 +111,7 @@ def put_service(transaction: Transaction, command: PutService) -> Effects:
 
 def scale_service(transaction: Transaction, command: ScaleService) -> Effects:
     """Set the replica count."""
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     if service.spec.mode.is_global:
         raise Invalid(
             f"service {service.spec.name} is global: it has one task on every node that fits",
@@ -127,14 +126,14 @@ def scale_service(transaction: Transaction, command: ScaleService) -> Effects:
 
 def retry_service(transaction: Transaction, command: RetryService) -> Effects:
     """Note that the user wants no task of the service to wait for an earlier failure."""
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     transaction.put_service(evolve(service, retried_at_ms=transaction.view.clock_ms))
     return ((service.spec.name, "tried again"),)
 
 
 def remove_service(transaction: Transaction, command: RemoveService) -> Effects:
     """Delete one service, and its stack if that is empty then."""
-    service = _service(transaction, command.service_id)
+    service = service_with(transaction, command.service_id)
     cron_services.follow(transaction, service, None)
     transaction.drop_service(service)
     _drop_if_empty(transaction, service.spec.stack)
@@ -213,13 +212,6 @@ def use_newest(transaction: Transaction, command: UseNewest) -> Effects:
         if asking is not None:
             effects.append((spec.name, _put(transaction, asking)))
     return tuple(sorted(effects))
-
-
-def _service(transaction: Transaction, service_id: ServiceId) -> Service:
-    service = transaction.view.services.get(service_id)
-    if service is None:
-        raise NotFound(f"there is no service {service_id!r}", hint="meshswarm service ls")
-    return service
 
 
 def _put(transaction: Transaction, spec: ServiceSpec) -> str:

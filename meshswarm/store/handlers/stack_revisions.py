@@ -38,12 +38,11 @@ from meshswarm.store.lookups.stack_revisions import (
     task_in,
 )
 from meshswarm.store.lookups.volume_sets import find_set
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.topics.volume_sets import RestoreSnapshot
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 KEPT_REVISIONS = 10
 """How many revisions of a stack are kept, besides the last good one and the last one from git."""

@@ -25,6 +25,7 @@ from meshswarm.store.lookups.volume_transfers import (
     unfinished,
 )
 from meshswarm.store.lookups.volumes import RESTORED, places_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volume_transfers import (
     AdvanceTransfer,
     BeginTransfer,
@@ -34,8 +35,6 @@ from meshswarm.store.topics.volume_transfers import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_TRANSFERS = 32
 """How many transfers may be unfinished. The same number of finished ones is kept."""

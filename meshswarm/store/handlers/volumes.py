@@ -14,11 +14,10 @@ from meshswarm.model.volume import HeldVolumes, MountKind
 from meshswarm.store.handlers.standby.volume_sets import put_set, without_volumes
 from meshswarm.store.lookups.volume_sets import set_among
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_HELD = 500_000
 """How many slots may have remembered volumes, including slots of removed services."""

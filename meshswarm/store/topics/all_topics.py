@@ -10,75 +10,38 @@ from meshswarm.store.topics.entry import EntryCommand
 from meshswarm.store.topics.git import GitCommand
 from meshswarm.store.topics.images import ImageCommand
 from meshswarm.store.topics.last_words import KeepLastWords
-from meshswarm.store.topics.locks import LockCluster, UnlockCluster
-from meshswarm.store.topics.members import (
-    BeginAnew,
-    FinishRemoval,
-    ImportMembers,
-    JoinCluster,
-    PutClientKey,
-    PutJoinToken,
-    RemoveMember,
-    RevokeJoinToken,
-    SetMemberAddress,
-    SetMemberRole,
-)
-from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
-from meshswarm.store.topics.nodes import (
-    AnnounceRestart,
-    AnnounceShutdown,
-    ForgetNode,
-    RecordNodeEvent,
-    ReportSymptoms,
-    SetAilments,
-)
+from meshswarm.store.topics.locks import LockCommand
+from meshswarm.store.topics.members import MemberCommand
+from meshswarm.store.topics.networks import NetworkCommand
+from meshswarm.store.topics.nodes import NodeCommand
 from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.pools import PoolCommand
 from meshswarm.store.topics.registries import RegistryCommand
 from meshswarm.store.topics.stack_revisions import StackRevisionCommand
 from meshswarm.store.topics.volume_sets import VolumeSetCommand
 from meshswarm.store.topics.volume_transfers import TransferCommand
-from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes
+from meshswarm.store.topics.volumes import VolumeCommand
 
 TopicCommand = (
-    HoldVolumes
-    | ForgetVolumes
-    | TransferCommand
-    | ForgetNode
-    | AnnounceRestart
-    | AnnounceShutdown
-    | RecordNodeEvent
-    | ReportSymptoms
-    | SetAilments
-    | ImportMembers
-    | JoinCluster
-    | PutClientKey
-    | SetMemberRole
-    | SetMemberAddress
-    | RemoveMember
-    | FinishRemoval
-    | PutJoinToken
-    | RevokeJoinToken
-    | CredentialCommand
-    | DockerSwarmCommand
-    | BeginAnew
-    | LockCluster
-    | UnlockCluster
-    | NumberNode
-    | PutNetwork
-    | ForgetNetwork
-    | RegistryCommand
-    | EntryCommand
-    | PoolCommand
-    | ImageCommand
-    | DockerCommand
-    | AlertCommand
+    AlertCommand
     | StepReplicas
-    | BindPaths
-    | RecordOwners
-    | KeepLastWords
+    | BackupCommand
+    | CredentialCommand
+    | DockerCommand
+    | DockerSwarmCommand
+    | EntryCommand
     | GitCommand
+    | ImageCommand
+    | KeepLastWords
+    | LockCommand
+    | MemberCommand
+    | NetworkCommand
+    | NodeCommand
+    | RecordOwners
+    | PoolCommand
+    | RegistryCommand
     | StackRevisionCommand
     | VolumeSetCommand
-    | BackupCommand
+    | TransferCommand
+    | VolumeCommand
 )

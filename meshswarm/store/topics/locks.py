@@ -18,3 +18,6 @@ class LockCluster:
 @frozen(kw_only=True)
 class UnlockCluster:
     """Let managers start without an unlock key again."""
+
+
+LockCommand = LockCluster | UnlockCluster

@@ -121,3 +121,17 @@ class BeginAnew:
 
     manager: NewMember
     secrets_keys: Mapping[str, bytes] = Factory(dict)
+
+
+MemberCommand = (
+    BeginAnew
+    | FinishRemoval
+    | ImportMembers
+    | JoinCluster
+    | PutClientKey
+    | PutJoinToken
+    | RemoveMember
+    | RevokeJoinToken
+    | SetMemberAddress
+    | SetMemberRole
+)

@@ -26,3 +26,6 @@ class ForgetNetwork:
     """Delete a network in which no task has an address."""
 
     name: str
+
+
+NetworkCommand = ForgetNetwork | NumberNode | PutNetwork

@@ -65,3 +65,8 @@ class SetAilments:
 
     node_id: NodeId
     ailments: tuple[Ailment, ...]
+
+
+NodeCommand = (
+    AnnounceRestart | AnnounceShutdown | ForgetNode | RecordNodeEvent | ReportSymptoms | SetAilments
+)

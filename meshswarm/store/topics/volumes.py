@@ -51,3 +51,6 @@ class ForgetVolumes:
     force: bool = False
     if_unused: bool = False
     """Whether to refuse for every task on the node that has not ended, even before it runs."""
+
+
+VolumeCommand = BindPaths | ForgetVolumes | HoldVolumes

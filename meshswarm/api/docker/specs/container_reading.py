@@ -6,7 +6,6 @@ import posixpath
 import re
 from collections import Counter
 from collections.abc import Iterator
-from ipaddress import ip_address
 from typing import Any
 
 from meshswarm.api.docker.bodies import Json
@@ -16,6 +15,7 @@ from meshswarm.api.docker.specs.shape import GRACE_PERIOD_NS, SECOND
 from meshswarm.model.file import FOLDERS, TEMPLATING, FileUse
 from meshswarm.model.service import HealthCheck, RuntimeKind, TaskSpec
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.network.dns import is_address
 from meshswarm.store.view import View
 
 LEAST_INTERVAL_NS = 1_000_000
@@ -100,7 +100,7 @@ def _options(posted: Json, found: Findings) -> dict[str, Any]:
         for one in posted.get("Ulimits", ())
     }
     for address in dns.get("Nameservers", ()):
-        if not _is_address(address):
+        if not is_address(address):
             found.faults.append(f"DNSConfig.Nameservers: {address[:80]!r} is not an IP address")
     if abs(posted.get("OomScoreAdj", 0)) > 1_000:
         found.doom("ContainerSpec.OomScoreAdj is not from -1000 to 1000")
@@ -116,14 +116,6 @@ def _options(posted: Json, found: Findings) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value}
 
 
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
-
-
 def _hosts(posted: Json, found: Findings) -> Iterator[str]:
     """Yield `NAME:ADDRESS` for each name in lines like those of /etc/hosts."""
     for line in posted.get("Hosts", ()):
@@ -132,7 +124,7 @@ def _hosts(posted: Json, found: Findings) -> Iterator[str]:
             found.warnings.append(
                 f"ContainerSpec.Hosts: {line[:80]!r} has no effect; write `ADDRESS NAME`"
             )
-        elif address != "host-gateway" and not _is_address(address):
+        elif address != "host-gateway" and not is_address(address):
             found.doom(f"ContainerSpec.Hosts: {address[:80]!r} is not an IP address")
         yield from (f"{host}:{address}" for host in hosts)
 

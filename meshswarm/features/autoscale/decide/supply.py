@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from meshswarm.model.node import NodeState
+from meshswarm.control.services.replica_counts import is_cut_off
 from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.store.view import View
@@ -30,7 +30,7 @@ def serving_tasks(view: View, service: Service) -> list[Task]:
     return [
         task
         for task in view.tasks_of(service.id)
-        if task.is_live and task.is_healthy and not _is_cut_off(view, task)
+        if task.is_live and task.is_healthy and not is_cut_off(view, task)
     ]
 
 
@@ -43,8 +43,3 @@ def supply_of(view: View, service: Service) -> Supply:
         unplaced=len(view.unplaced.get(service.id, ())),
         is_rolling_out=rollout is not None and rollout.is_under_way,
     )
-
-
-def _is_cut_off(view: View, task: Task) -> bool:
-    node = view.nodes.get(task.node_id) if task.node_id else None
-    return node is not None and node.state is NodeState.DOWN

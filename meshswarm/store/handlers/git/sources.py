@@ -21,6 +21,7 @@ from meshswarm.model.git import (
 )
 from meshswarm.store.handlers.git.stored_files import taken_back
 from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.git import (
     MendDrift,
     PauseSource,
@@ -32,8 +33,6 @@ from meshswarm.store.topics.git import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_SOURCES, MAX_FOLDERS = 50, 100
 MIN_POLL_S, MAX_POLL_S = 1, 86_400

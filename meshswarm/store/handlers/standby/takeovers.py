@@ -28,7 +28,6 @@ from meshswarm.store.commands import LoseTask
 from meshswarm.store.handlers.placements import lose_task
 from meshswarm.store.handlers.standby.volume_sets import (
     MAX_MESSAGE,
-    Effects,
     find_kept,
     put_set,
     revised,
@@ -37,6 +36,7 @@ from meshswarm.store.handlers.standby.volume_sets import (
 from meshswarm.store.handlers.volume_transfers import rebind
 from meshswarm.store.lookups.volume_sets import copied_ms, find_set, way_back_of
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volume_sets import (
     AcceptLoss,
     BeginTakeover,

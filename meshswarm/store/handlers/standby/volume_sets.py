@@ -22,6 +22,7 @@ from meshswarm.model.volume_set import (
 )
 from meshswarm.store.lookups.volume_sets import find_set, is_switching, sets_by_volume, sorted_sets
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volume_sets import (
     DropSnapshot,
     KeepSnapshot,
@@ -32,8 +33,6 @@ from meshswarm.store.topics.volume_sets import (
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
-
-Effects = tuple[tuple[str, str], ...]
 
 MAX_SETS = 500
 """How many volume sets a cluster may have."""
