@@ -9,7 +9,7 @@ from meshswarm.actions.alerts import add_receiver, check_receiver, remove_receiv
 from meshswarm.cli.alerts import rows
 from meshswarm.cli.alerts.rows import receivers
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, list_command, show_list
 from meshswarm.cli.terminal.options import Output, Stale, options_of
 from meshswarm.cli.terminal.output import Listing, show
 from meshswarm.cli.terminal.rows import effects
@@ -137,22 +137,12 @@ def check(ctx: typer.Context, name: Name, output: Output = None) -> None:
 
 
 @app.command("status")
-def status(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(*TABLES, Table.NOTIFICATIONS, Table.ALERT_RECEIVERS)
+async def status(_: Client, view: View) -> Listing:
     """List the alerts that fire now, and what could not be delivered.
 
     This also works without receivers.
 
     Example: `meshswarm alert status`
     """
-
-    async def make(_: Client, view: View) -> Listing:
-        return rows.status(view, max(now_ms(), view.clock_ms))
-
-    tables = (*TABLES, Table.NOTIFICATIONS, Table.ALERT_RECEIVERS)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    return rows.status(view, max(now_ms(), view.clock_ms))

@@ -8,6 +8,7 @@ import typer
 
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.nodes.node_home import require_linux
+from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
@@ -21,15 +22,6 @@ from meshswarm.reports.plain import plain
 
 app = typer.Typer()
 
-DataDir = Annotated[
-    Path | None,
-    typer.Option(
-        "--data-dir",
-        metavar="DIR",
-        help="The folder of the dev cluster.",
-        show_default="that of the cluster on this host",
-    ),
-]
 Node = Annotated[str, typer.Argument(help="The name of the node.", metavar="NODE")]
 NodeOrLeader = Annotated[
     str, typer.Argument(help="The name of the node, or `leader`.", metavar="NODE|leader")

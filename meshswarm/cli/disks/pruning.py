@@ -11,6 +11,7 @@ from meshswarm.cli.disks.prune_plan import FAILED, KEPT, REMOVED, UNUSED, Findin
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import cells, plain_table, show
+from meshswarm.cli.terminal.question import agrees
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.formats.wording import count, listed, size
@@ -141,6 +142,5 @@ def _confirm(findings: Sequence[Finding]) -> None:
     say("\n".join(plain_table(*cells(listing(findings)))))
     if not sys.stdin.isatty():
         raise Invalid("nothing was removed: there is no terminal to ask on", hint="add --yes")
-    print(f"Remove {_total(findings, UNUSED)}? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
+    if not agrees(f"Remove {_total(findings, UNUSED)}?"):
         raise MeshswarmError("nothing was removed")

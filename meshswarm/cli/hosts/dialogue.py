@@ -12,6 +12,7 @@ from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
 from meshswarm.actions.hosts.steps import Goal
 from meshswarm.cli.terminal.messages import say, say_notice
+from meshswarm.cli.terminal.question import agrees
 from meshswarm.errors import Denied, Invalid, MeshswarmError
 
 
@@ -68,7 +69,6 @@ def agree(plan: Plan, *, yes: bool, dry_run: bool) -> bool:
         return not dry_run
     if not sys.stdin.isatty():
         raise Invalid("nothing was changed: there is no terminal to ask on", hint="add --yes")
-    print("Carry out this plan? [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
+    if not agrees("Carry out this plan?"):
         raise MeshswarmError("nothing was changed")
     return True

@@ -9,9 +9,9 @@ from meshswarm.actions.events import Accepted, Event, warning
 from meshswarm.actions.images.scope import remove, scope_of
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.images.rows import images, overruled
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.messages import say_notice
-from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Listing, show_result
 from meshswarm.client import Client
 from meshswarm.features.images.holders import find_holders
@@ -94,31 +94,21 @@ def push(
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(
+    Table.IMAGES,
+    Table.NODES,
+    Table.SERVICES,
+    Table.REVISIONS,
+    Table.JOBS,
+    Table.RUNS,
+    Table.STACK_REVISIONS,
+)
+async def ls(client: Client, view: View) -> Listing:
     """List pushed and built images, and the services that use them.
 
     Example: `meshswarm image ls --filter state=current`
     """
-
-    async def make(client: Client, view: View) -> Listing:
-        return images(view, now_ms(), await find_holders(view, client.reach))
-
-    tables = (
-        Table.IMAGES,
-        Table.NODES,
-        Table.SERVICES,
-        Table.REVISIONS,
-        Table.JOBS,
-        Table.RUNS,
-        Table.STACK_REVISIONS,
-    )
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    return images(view, now_ms(), await find_holders(view, client.reach))
 
 
 @app.command("rm")

@@ -21,7 +21,7 @@ from meshswarm.cli.logs.options import (
 )
 from meshswarm.cli.logs.stream import print_logs
 from meshswarm.cli.terminal.arguments import JobName, JobNames, JobsOrRuns
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, list_command, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
     WAIT_S,
@@ -43,22 +43,13 @@ app = typer.Typer(
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(*TABLES)
+async def ls(_: Client, view: View) -> Listing:
     """List the jobs, their last runs and their next scheduled times.
 
     Example: `meshswarm job ls --filter state=running -o json`
     """
-
-    async def make(_: Client, view: View) -> Listing:
-        return job_rows.jobs(view, now_ms())
-
-    show_list(options_of(ctx, output, stale=stale), TABLES, make, filters=filters, watch=watch)
+    return job_rows.jobs(view, now_ms())
 
 
 @app.command("run")

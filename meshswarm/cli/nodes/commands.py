@@ -20,7 +20,7 @@ from meshswarm.cli.pools.commands import autoscale
 from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Node, Nodes, ThisNode
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.options import (
     Format,
     NoWait,
@@ -76,25 +76,15 @@ app.command("join")(join)
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(Table.NODES, Table.NETWORKS, Table.TASKS)
+async def ls(client: Client, view: View) -> Listing:
     """List the nodes with their states, and show which one leads.
 
     Example: `meshswarm node ls --filter label=disk=ssd -o json`
     """
-
-    async def make(client: Client, view: View) -> Listing:
-        answers = await client.statuses()
-        leader = leader_of(answers)
-        return rows.nodes(view, leader.id if leader else None, votes_of(answers))
-
-    tables = (Table.NODES, Table.NETWORKS, Table.TASKS)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    answers = await client.statuses()
+    leader = leader_of(answers)
+    return rows.nodes(view, leader.id if leader else None, votes_of(answers))
 
 
 @app.command("ps")

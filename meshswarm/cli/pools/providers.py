@@ -3,7 +3,6 @@
 import json
 import sys
 from enum import Enum
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -11,6 +10,7 @@ import typer
 from meshswarm.cli.nodes.node_home import require_linux
 from meshswarm.cli.pools.container_hosts import ContainerHosts
 from meshswarm.cli.pools.requests import MAX_REQUEST_BYTES, Hosts, request_in
+from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.errors import MeshswarmError
 
@@ -34,15 +34,7 @@ Verb = Annotated[
 @app.command("dev")
 def dev(
     verb: Verb,
-    data_dir: Annotated[
-        Path | None,
-        typer.Option(
-            "--data-dir",
-            metavar="DIR",
-            help="The folder of the dev cluster.",
-            show_default="that of the cluster on this host",
-        ),
-    ] = None,
+    data_dir: DataDir = None,
 ) -> None:
     """Start and stop nodes of `meshswarm dev`.
 

@@ -8,8 +8,8 @@ import typer
 from meshswarm.actions.registries.logins import check_login, remove_login, store_login
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.registries.rows import logins
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.options import Output, Stale, options_of
+from meshswarm.cli.terminal.listing import list_command
+from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Listing, show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
@@ -101,20 +101,10 @@ def logout(ctx: typer.Context, host: Host, output: Output = None) -> None:
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(Table.REGISTRY_LOGINS)
+async def ls(_: Client, view: View) -> Listing:
     """List the registries for which the cluster has a login.
 
     Example: `meshswarm registry ls`
     """
-
-    async def make(_: Client, view: View) -> Listing:
-        return logins(view, now_ms())
-
-    tables = (Table.REGISTRY_LOGINS,)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    return logins(view, now_ms())

@@ -28,7 +28,7 @@ from meshswarm.cli.tasks.ps import Every, show_tasks
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Service, Services
 from meshswarm.cli.terminal.complete import complete_service, complete_task
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing, show_document
 from meshswarm.cli.terminal.pair_arguments import split_count
@@ -41,23 +41,13 @@ app = typer.Typer(no_args_is_help=True, help="List, update, scale and remove ser
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(Table.NODES, Table.SERVICES, Table.TASKS, Table.ROLLOUTS, Table.RUNS)
+async def ls(_: Client, view: View) -> Listing:
     """List the services and the number of their running replicas.
 
     Example: `meshswarm service ls --filter stack=shop -o json`
     """
-
-    async def make(_: Client, view: View) -> Listing:
-        return rows.services(view)
-
-    tables = (Table.NODES, Table.SERVICES, Table.TASKS, Table.ROLLOUTS, Table.RUNS)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    return rows.services(view)
 
 
 @app.command("ps")

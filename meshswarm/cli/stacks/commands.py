@@ -24,7 +24,7 @@ from meshswarm.cli.tasks.ps import Every, show_tasks, tasks_of_stack
 from meshswarm.cli.terminal import rows
 from meshswarm.cli.terminal.arguments import Stack
 from meshswarm.cli.terminal.complete import complete_stack
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
+from meshswarm.cli.terminal.listing import Filters, Watch, list_command
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Stale, Timeout, options_of
 from meshswarm.cli.terminal.output import Listing
@@ -41,30 +41,13 @@ app = typer.Typer(
 
 
 @app.command("ls")
-def ls(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(Table.NODES, Table.STACKS, Table.SERVICES, Table.TASKS, Table.RUNS, Table.ROLLOUTS)
+async def ls(_: Client, view: View) -> Listing:
     """List the stacks and the number of their running tasks.
 
     Example: `meshswarm stack ls -o json`, `meshswarm ls`
     """
-
-    async def make(_: Client, view: View) -> Listing:
-        return rows.stacks(view)
-
-    tables = (
-        Table.NODES,
-        Table.STACKS,
-        Table.SERVICES,
-        Table.TASKS,
-        Table.RUNS,
-        Table.ROLLOUTS,
-    )
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    return rows.stacks(view)
 
 
 @app.command("ps")

@@ -1,10 +1,10 @@
 """The options of deploys and rollbacks that concern revisions, and the question about secrets."""
 
-import sys
 from typing import Annotated
 
 import typer
 
+from meshswarm.cli.terminal.question import agrees
 from meshswarm.errors import MeshswarmError
 
 Message = Annotated[
@@ -42,8 +42,5 @@ WithData = Annotated[
 
 def confirm(danger: str) -> None:
     """Raise an error unless the user agrees to the rollback on the terminal."""
-    print(
-        f"{danger[:1].upper()}{danger[1:]}. Roll back? [y/N] ", end="", file=sys.stderr, flush=True
-    )
-    if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
+    if not agrees(f"{danger[:1].upper()}{danger[1:]}. Roll back?"):
         raise MeshswarmError("nothing was rolled back")

@@ -107,3 +107,14 @@ JobName = Annotated[
         autocompletion=complete_job,
     ),
 ]
+
+
+DataDir = Annotated[
+    Path | None,
+    typer.Option(
+        "--data-dir",
+        metavar="DIR",
+        help="The folder of the dev cluster.",
+        show_default="that of the cluster on this host",
+    ),
+]

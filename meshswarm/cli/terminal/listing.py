@@ -11,7 +11,7 @@ import typer
 from attrs import evolve, frozen
 
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.terminal.options import Format, Options, When
+from meshswarm.cli.terminal.options import Format, Options, Output, Stale, When, options_of
 from meshswarm.cli.terminal.output import (
     Drawn,
     Listing,
@@ -112,6 +112,26 @@ def filtered(listing: Listing, filters: Sequence[Filter]) -> Listing:
             )
     rows = [row for row in listing.rows if all(each.holds(row) for each in wanted)]
     return evolve(listing, rows=rows, if_empty="no row passes the filter")
+
+
+def list_command(*tables: "Table") -> Callable[[Make], Callable[..., None]]:
+    """Turn the maker of a listing into a command with the options that all lists have."""
+
+    def decorate(make: Make) -> Callable[..., None]:
+        def command(
+            ctx: typer.Context,
+            filters: Filters = None,
+            watch: Watch = False,
+            stale: Stale = False,
+            output: Output = None,
+        ) -> None:
+            options = options_of(ctx, output, stale=stale)
+            show_list(options, tables, make, filters=filters, watch=watch)
+
+        command.__name__, command.__doc__ = make.__name__, make.__doc__
+        return command
+
+    return decorate
 
 
 def show_list(

@@ -11,7 +11,11 @@ def confirm(danger: str, question: str, *, yes: bool) -> None:
     if not yes and not sys.stdin.isatty():
         raise Invalid(danger, hint="nothing was changed; add --yes to accept that")
     say(f"warning: {danger}")
-    if not yes:
-        print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.readline(1_000).strip().lower() not in ("y", "yes"):
-            raise MeshswarmError("nothing was changed")
+    if not yes and not agrees(question):
+        raise MeshswarmError("nothing was changed")
+
+
+def agrees(question: str) -> bool:
+    """Ask on the terminal, and return whether the answer is yes."""
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline(1_000).strip().lower() in ("y", "yes")

@@ -7,8 +7,8 @@ import typer
 
 from meshswarm.actions.volumes.transfers import cancel_transfer, move_volume
 from meshswarm.cli.terminal.complete import complete_node
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.options import Detach, Output, Stale, options_of, seconds_of
+from meshswarm.cli.terminal.listing import list_command
+from meshswarm.cli.terminal.options import Detach, Output, options_of, seconds_of
 from meshswarm.cli.terminal.output import Column, Listing
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import instant
@@ -99,36 +99,26 @@ def move(
     act(options, partial(action, detach=detach, timeout_s=timeout), goes_on=goes_on)
 
 
-def moves(
-    ctx: typer.Context,
-    filters: Filters = None,
-    watch: Watch = False,
-    stale: Stale = False,
-    output: Output = None,
-) -> None:
+@list_command(Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
+async def moves(client: "Client", view: View) -> Listing:
     """List the present and the latest moves and restores of volumes.
 
     Example: `meshswarm volume moves --watch`
     """
-
-    async def make(client: "Client", view: View) -> Listing:
-        rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
-        sets = filter(None, (_set_row(view, row) for row in sorted_sets(view)))
-        return Listing(
-            columns=(
-                Column("VOLUMES", "volumes", is_kept=True),
-                Column("KIND", "kind"),
-                Column("FROM", "from", is_kept=True),
-                Column("TO", "to", is_kept=True),
-                Column("PHASE", "phase", is_kept=True),
-                Column("STARTED", "started", is_wide=True),
-                Column("MESSAGE", "message", is_note=True),
-            ),
-            rows=[*(transfer_row(view, row) for row in rows), *sets],
-        )
-
-    tables = (Table.VOLUME_TRANSFERS, Table.NODES, Table.VOLUME_SETS)
-    show_list(options_of(ctx, output, stale=stale), tables, make, filters=filters, watch=watch)
+    rows = sorted(view.volume_transfers.values(), key=lambda row: row.started_at_ms)
+    sets = filter(None, (_set_row(view, row) for row in sorted_sets(view)))
+    return Listing(
+        columns=(
+            Column("VOLUMES", "volumes", is_kept=True),
+            Column("KIND", "kind"),
+            Column("FROM", "from", is_kept=True),
+            Column("TO", "to", is_kept=True),
+            Column("PHASE", "phase", is_kept=True),
+            Column("STARTED", "started", is_wide=True),
+            Column("MESSAGE", "message", is_note=True),
+        ),
+        rows=[*(transfer_row(view, row) for row in rows), *sets],
+    )
 
 
 def _set_row(view: View, row: VolumeSet) -> dict[str, object] | None:
