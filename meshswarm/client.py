@@ -12,7 +12,7 @@ section 6.3).
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import wraps
 from pathlib import Path
@@ -41,7 +41,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.links import Link
-from meshswarm.mesh.peers import Lane, Peer
+from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.entry import STATUS, EntryStatus
 from meshswarm.model.file import FileKind
@@ -446,3 +446,12 @@ def _log_line(body: object) -> LogLine:
             return LogLine(index=Index(index), term=Term(term), at_ms=at_ms, by=by, words=words)
         case _:
             raise codec.Undecodable(f"not a line of the log: {body!r:.200}")
+
+
+def manager_peers(managers: Iterable[KnownManager]) -> list[Peer]:
+    """Return the managers as peers."""
+    role = PeerRole.MANAGER
+    return [
+        Peer(name=one.name, role=role, public_key=one.public_key, address=one.address)
+        for one in managers
+    ]

@@ -26,7 +26,7 @@ OTHERS_S = 20.0
 def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
 
-    async def read(client: Client) -> tuple[View, list[Answer], Mapping[Any, int]]:
+    async def read(client: Client) -> tuple[View, list[Answer], Mapping[Any, int | None]]:
         view, answers = await state_and_managers(client)
         return view, answers, await lags_of(client, view) if view.volume_sets else {}
 

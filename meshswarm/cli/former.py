@@ -14,7 +14,7 @@ from meshswarm.actions.builds import deploying as builds
 from meshswarm.actions.checks import after, routes
 from meshswarm.actions.events import Event, Proposing
 from meshswarm.actions.images import push
-from meshswarm.actions.nodes.availability import availability as nodes
+from meshswarm.actions.nodes import availability as nodes
 from meshswarm.actions.registries import deploying as registries
 from meshswarm.actions.services import change, verbs
 from meshswarm.actions.stacks import contents, deployed_files, kept_files, project, waiting_tasks

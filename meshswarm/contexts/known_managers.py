@@ -14,13 +14,13 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from meshswarm.actions.user_folders import state_home
-from meshswarm.client import connected
+from meshswarm.client import connected, manager_peers
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
-from meshswarm.mesh.peers import Lane, Peer, PeerRole
+from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.model.roster import KnownManager, Roster
 
 FRESH_S = 60.0
@@ -81,15 +81,6 @@ def merged(managers: Sequence[Peer], known: Known) -> list[Peer]:
     peers = {peer.id: peer for peer in manager_peers(known.managers)}
     first = [peers.pop(manager.id) for manager in managers if manager.id in peers]
     return [*first, *peers.values()] or list(managers)
-
-
-def manager_peers(managers: Iterable[KnownManager]) -> list[Peer]:
-    """Return the managers as peers."""
-    role = PeerRole.MANAGER
-    return [
-        Peer(name=one.name, role=role, public_key=one.public_key, address=one.address)
-        for one in managers
-    ]
 
 
 async def _ask(pair: KeyPair, name: str, managers: Sequence[Peer]) -> Known | None:

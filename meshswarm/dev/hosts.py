@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
-from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process import runtime
 from meshswarm.dev.layout import NodeFiles
 from meshswarm.errors import MeshswarmError
@@ -80,7 +79,7 @@ class Remains:
                 list(pool.map(lambda each: engine.remove(each["Id"]), found))
         return len(running)
 
-    def _warn_of(self, left: str, error: RuntimeFailure) -> None:
+    def _warn_of(self, left: str, error: MeshswarmError) -> None:
         name, why = self._settings.node.name, plain_text(error.message)
         sys.stderr.write(f"warning: {left} of {name} may be left: {why}\n")
 

@@ -252,7 +252,7 @@ def name_servers_in(resolv_conf: str) -> tuple[str, ...]:
 
 
 def _addresses_among(texts: Sequence[str]) -> tuple[str, ...]:
-    return tuple(filter(_is_address, texts))[:MAX_NAME_SERVERS]
+    return tuple(filter(is_address, texts))[:MAX_NAME_SERVERS]
 
 
 def is_address(text: str) -> bool:

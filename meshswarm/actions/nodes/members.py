@@ -7,9 +7,8 @@ from functools import partial
 from meshswarm.actions.events import Effects, Tell, info, warning
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.calls.status_request import ask_each
-from meshswarm.client import Client
+from meshswarm.client import Client, manager_peers
 from meshswarm.cluster.members.join_token import JoinToken
-from meshswarm.contexts.known_managers import manager_peers
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.ids import NodeId

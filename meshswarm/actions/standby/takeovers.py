@@ -8,7 +8,6 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks.standby import why_unfit
 from meshswarm.actions.events import Accepted, Tell, ignore, info
-from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby.copies import asides, copy_statuses
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
@@ -47,7 +46,7 @@ Step = Callable[[View, VolumeSet], str]
 
 def set_with(view: View, volume: str) -> VolumeSet:
     """Return the set of this volume. Raises `NotFound`."""
-    sets, volume = sets_by_volume(view), volume_name(view, volume)
+    sets = sets_by_volume(view)
     if volume not in sets:
         refuse_slot(view, volume)
         hint = meant(volume, sorted(sets), "meshswarm help standby")

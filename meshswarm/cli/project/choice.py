@@ -6,14 +6,14 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.services.names import TABLES, full_name
+from meshswarm.actions.services.names import TABLES, full_name, volume_name
 from meshswarm.actions.stacks.folder import Folder, find_folder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
 from meshswarm.cli.terminal.options import Options
 from meshswarm.errors import NotFound
 from meshswarm.store.lookups.names import no_stack
-from meshswarm.store.view import View
+from meshswarm.store.view import Table, View
 
 SomeServices = Annotated[
     list[str] | None,
@@ -74,3 +74,9 @@ def resolved(options: Options, *names: str) -> list[str]:
         return list(names)
     view = ask(options, lambda client: client.read(*TABLES))
     return [full_name(view, name) for name in names]
+
+
+def volume_meant(options: Options, text: str) -> str:
+    """Ask the cluster for the full name of this volume."""
+    view = ask(options, lambda client: client.read(Table.HELD_VOLUMES, Table.VOLUME_SETS))
+    return volume_name(view, text)

@@ -5,8 +5,10 @@ from typing import Annotated
 
 import typer
 
+from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.project.choice import volume_meant
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
@@ -53,7 +55,7 @@ def takeover(
     """
     options = options_of(ctx, output)
     planning = takeovers.plan_return if back else takeovers.plan_takeover
-    plan = ask(options, partial(planning, volume=volume))
+    plan = ask(options, partial(planning, volume=volume_meant(options, volume)))
     confirm(plan.loss, "Take over?", yes=yes)
     action = partial(takeovers.take_over, plan=plan, wait_s=None if detach else timeout)
     act(options, action, "meshswarm volume ls")
@@ -84,7 +86,7 @@ def create(
 
     async def work(client: Client) -> str:
         view = await client.read(*TABLES)
-        row = takeovers.set_with(view, volume)
+        row = takeovers.set_with(view, volume_name(view, volume))
         return await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
 
     options = options_of(ctx, output)
@@ -107,7 +109,11 @@ def ls(
     """
 
     async def make(_: Client, view: View) -> Listing:
-        rows = sorted_sets(view) if volume is None else [takeovers.set_with(view, volume)]
+        rows = (
+            sorted_sets(view)
+            if volume is None
+            else [takeovers.set_with(view, volume_name(view, volume))]
+        )
         kept = sorted((one for row in rows for one in row.kept), key=lambda one: one.at_ms)
         columns = (
             Column("NAME", "name", is_kept=True),
@@ -151,6 +157,7 @@ def restore(
     Example: `meshswarm volume snapshot restore shop_data kept-412-1767225600000`
     """
     options = options_of(ctx, output)
+    volume = volume_meant(options, volume)
     row = takeovers.set_with(ask(options, lambda client: client.read(*TABLES)), volume)
     confirm(snapshots.loss_in_words(row, find_kept(row, snapshot)), "Restore?", yes=yes)
     action = partial(snapshots.restore, row=row, name=snapshot, wait_s=None if detach else timeout)
@@ -164,5 +171,6 @@ def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Outpu
     Example: `meshswarm volume snapshot rm shop_data kept-412-1767225600000`
     """
     options = options_of(ctx, output)
+    volume = volume_meant(options, volume)
     outcome = ask(options, lambda client: snapshots.drop(client, volume, snapshot))
     show(options, effects(outcome.effects))
